@@ -52,7 +52,7 @@ func decodeRoutes(body []byte) (node string, routes *topicRoutes, err error) {
 		}
 		routes.ranges = append(routes.ranges, slotRange{start, r.Partition})
 	}
-	if document.Routing != "ranges" || len(routes.ranges) == 0 || routes.ranges[0].start != 0 {
+	if document.Routing != "range" || len(routes.ranges) == 0 || routes.ranges[0].start != 0 {
 		return "", nil, malformed
 	}
 	return document.Node, routes, nil

@@ -13,7 +13,7 @@ import (
 
 // With both routings, n1 leads key "21" and id "c", and n2 leads key "foobar" and id "q".
 const (
-	byRanges = `"routing":"ranges","leaders":["n2","n1"],"ranges":[
+	byRanges = `"routing":"range","leaders":["n2","n1"],"ranges":[
 		{"start":"0000000000000000","partition":1},{"start":"8000000000000000","partition":0}]`
 	byModulo = `"routing":"modulo","leaders":["n1","n2","n1","n1","n1"],"ranges":[]`
 )
@@ -104,9 +104,9 @@ func TestMalformedRoutesAreRejected(t *testing.T) {
 	for _, fields := range []string{
 		`"routing":"modulo","leaders":[]`,
 		`"routing":"other","leaders":["n1"]`,
-		`"routing":"ranges","leaders":["n1"],"ranges":[]`,
-		`"routing":"ranges","leaders":["n1"],"ranges":[{"start":"01","partition":0}]`,
-		`"routing":"ranges","leaders":["n1"],"ranges":[{"start":"00","partition":1}]`,
+		`"routing":"range","leaders":["n1"],"ranges":[]`,
+		`"routing":"range","leaders":["n1"],"ranges":[{"start":"01","partition":0}]`,
+		`"routing":"range","leaders":["n1"],"ranges":[{"start":"00","partition":1}]`,
 	} {
 		_, _, err := decodeRoutes([]byte(`{"node":"n1",` + fields + `}`))
 		matches(t, err, ErrProtocol)

@@ -444,6 +444,7 @@ pub struct Sequence {
 
 /// A message's priority, from 0 (lowest) to 9. The default is 4.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "u8")]
 pub struct Priority(u8);
 
 impl Priority {
@@ -462,6 +463,14 @@ impl Priority {
     #[must_use]
     pub fn number(self) -> u8 {
         self.0
+    }
+}
+
+impl TryFrom<u8> for Priority {
+    type Error = &'static str;
+
+    fn try_from(number: u8) -> Result<Self, Self::Error> {
+        Self::new(number).ok_or("the priority is above 9")
     }
 }
 

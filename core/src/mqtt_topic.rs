@@ -4,6 +4,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{IdHash, SubscriptionId, text_conversions};
@@ -189,9 +190,9 @@ pub fn message_expiry(headers: &[(String, String)]) -> Option<Duration> {
 
 /// Returns whether a message's headers make it a retained message.
 #[must_use]
-pub fn has_retain_flag(headers: &[(String, String)]) -> bool {
+pub fn has_retain_flag(headers: &[(String, Option<Bytes>)]) -> bool {
     let header = headers.iter().rfind(|(name, _)| name.eq_ignore_ascii_case(RETAIN));
-    header.is_some_and(|(_, value)| matches!(value.as_str(), "1" | "true"))
+    header.is_some_and(|(_, value)| matches!(value.as_deref(), Some(b"1" | b"true")))
 }
 
 /// Returns whether a receiver may close its connection on a string with this character: a control

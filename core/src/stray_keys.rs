@@ -25,10 +25,8 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-
 use crate::broker::command::{PartitionContents, RangeCommand};
-use crate::broker::log::{BadEntry, ExtendedMessage, PublishRequest, Record};
+use crate::broker::log::{BadEntry, Message, PublishRequest, Record};
 use crate::broker::request::Request;
 use crate::cluster::layout::KeyOwners;
 use crate::cluster::metadata::View;
@@ -52,20 +50,12 @@ pub struct StrayKeys {
 
 /// Returns the copy of a publish that deletes its key at once, or `None` for any other publish.
 #[must_use]
-pub fn tombstone_copy(publish: &PublishRequest, now: WallTime) -> Option<ExtendedMessage> {
-    let envelope = &publish.draft.envelope;
-    if !publish.draft.payload.is_empty() || !publish.options.delay.is_zero() {
+pub fn tombstone_copy(publish: &PublishRequest, now: WallTime) -> Option<Message> {
+    if !publish.message.is_tombstone() || !publish.options.delay.is_zero() {
         return None;
     }
-    let key = Bytes::from(envelope.key.clone()?);
-    let headers = envelope.headers.iter().cloned();
-    let headers = headers.map(|(name, value)| (name, Some(value.into()))).collect();
-    Some(ExtendedMessage {
-        key: Some(key),
-        headers,
-        created: Some(now),
-        ..ExtendedMessage::default()
-    })
+    let Message { key, headers, .. } = publish.message.clone();
+    Some(Message { key, headers, created: Some(now), ..Message::default() })
 }
 
 /// Whether the barriers put a stray value before a tombstone, so that its copy is *redundant*. Both

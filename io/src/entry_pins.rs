@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use sprawl_core::broker::log::PublishRequest;
-use sprawl_core::broker::routing::is_ordered;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{Source, TopicName};
 
@@ -32,7 +31,7 @@ impl EntryPins {
     /// Pins the topics of one client's request that do not exist or are already pinned. Returns
     /// `None` if there are none, or if no message has a key or producer.
     pub(crate) fn pin(&self, view: &View, items: &[PublishRequest]) -> Option<Pinned> {
-        let source = items.iter().find(|item| is_ordered(item))?.source.client();
+        let source = items.iter().find(|item| item.message.is_ordered())?.source.client();
         let mut all = self.lock();
         let own = all.get(&source);
         let needs_pin = |topic: &&TopicName| {
@@ -84,22 +83,20 @@ impl Drop for Pinned {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use sprawl_core::broker::log::{Draft, Envelope, PublishOptions};
+    use sprawl_core::broker::log::{Message, PublishOptions};
     use sprawl_core::cluster::topic::{Topic, TopicConfig};
 
     use super::*;
 
     fn message(source: u64, key: Option<&str>) -> [PublishRequest; 1] {
         let id = "m".parse().expect("the id is valid");
-        let key = key.map(str::to_owned);
-        let envelope =
-            Envelope { id, key, sequence: None, content_type: None, headers: Vec::new() };
-        let draft = Draft { envelope, payload: Bytes::new() };
+        let key = key.map(|key| Bytes::from(key.to_owned()));
+        let message = Message { key, ..Message::published(id, Bytes::new()) };
         let topic = "new".parse().expect("the name is valid");
         [PublishRequest {
             source: Source(source),
             topic,
-            draft,
+            message,
             options: PublishOptions::default(),
         }]
     }

@@ -100,6 +100,8 @@ pub(crate) struct PublishedMessage {
     /// Time at which a client first knew that the message is stored. It was stored between
     /// `sent_ms` and this time.
     pub(crate) known_ms: Option<u64>,
+    /// Time at which the message's lane began a later batch, which ends the life of its id.
+    pub(crate) finished_ms: Option<u64>,
 }
 
 impl PublishedMessage {

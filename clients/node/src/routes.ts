@@ -157,7 +157,7 @@ export class Routes {
   /** Throws if the document is invalid. */
   constructor({ node, routing, leaders, ranges }: RoutesDocument) {
     if (!Array.isArray(leaders) || leaders.length === 0) throw invalid("no partitions");
-    if (routing !== "ranges" && routing !== "modulo") throw invalid("unknown routing");
+    if (routing !== "range" && routing !== "modulo") throw invalid("unknown routing");
     this.nodeId = node;
     this.#leaders = leaders;
     this.#distinctLeaders = [...new Set(leaders)];

@@ -35,7 +35,7 @@ const HIGH = "a";
  * A node gives its `replies` and `lookupReplies` first.
  */
 async function startCluster(t, routes = {}) {
-  const document = { routing: "ranges", leaders: ["n2", "n1"], ranges: HALVES, ...routes };
+  const document = { routing: "range", leaders: ["n2", "n1"], ranges: HALVES, ...routes };
   const nodes = [];
   for (const name of ["n0", "n1", "n2"]) {
     const replies = [];
@@ -111,7 +111,7 @@ test("range includes its start", () => {
     const starts = ["0000000000000000", "1000000000000000", start, "f000000000000000"];
     const ranges = starts.map((one, partition) => ({ start: one, partition }));
     const leaders = ["first", "lower", "upper", "last"];
-    const routes = new Routes({ node: "n", routing: "ranges", leaders, ranges });
+    const routes = new Routes({ node: "n", routing: "range", leaders, ranges });
     assert.equal(routes.leaderOf({ key: "abc" }), leader);
   }
 });
@@ -141,7 +141,7 @@ test("messages are split by modulo", async (t) => {
   assert.deepEqual(cluster.received(), [[], ["1"], ["02"]]);
 });
 
-for (const routing of ["ranges", "modulo"]) {
+for (const routing of ["range", "modulo"]) {
   test(`message without a key follows its id with ${routing}`, async (t) => {
     const { warmUp, sendKeys, received } = await startCluster(t, { routing });
     await warmUp();
@@ -223,7 +223,7 @@ test("close gives up on all parts", async (t) => {
 });
 
 const unusable = (fields) => ({
-  body: { node: "n1", routing: "ranges", leaders: ["n1"], ranges: [], ...fields },
+  body: { node: "n1", routing: "range", leaders: ["n1"], ranges: [], ...fields },
 });
 for (const [name, reply] of [
   ["404", problem(404)],

@@ -19,8 +19,8 @@ LOW_KEYS = "bc"
 HIGH_KEYS = "ah"
 
 
-def set_routes(nodes, leaders, routing="ranges"):
-    ranges = HALVES if routing == "ranges" else []
+def set_routes(nodes, leaders, routing="range"):
+    ranges = HALVES if routing == "range" else []
     for index, node in enumerate(nodes):
         node.routes = {
             "node": f"n{index}",
@@ -103,7 +103,7 @@ def test_range_includes_its_start():
         ranges = [{"start": "0" * 16, "partition": 0}, {"start": start, "partition": 1}]
         document = {
             "node": "n",
-            "routing": "ranges",
+            "routing": "range",
             "leaders": ["lower", "upper"],
             "ranges": ranges,
         }
@@ -134,7 +134,7 @@ def test_batch_is_split_by_modulo(nodes, producer):
     assert received(nodes) == [[], ["1"], ["02"]]
 
 
-@pytest.mark.parametrize("routing", ["ranges", "modulo"])
+@pytest.mark.parametrize("routing", ["range", "modulo"])
 def test_message_without_a_key_follows_its_id(nodes, producer, routing):
     set_routes(nodes, ["n2", "n1"], routing)
     warm_up(producer, nodes)
@@ -215,8 +215,8 @@ def test_parts_are_sent_without_a_free_thread(nodes, producer, monkeypatch):
         (200, {}, b"garbage"),
         (200, {}, {"node": "n1", "routing": "future", "leaders": ["n1"], "ranges": []}),
         (200, {}, {"node": "n1", "routing": "modulo", "leaders": [], "ranges": []}),
-        (200, {}, {"node": "n1", "routing": "ranges", "leaders": ["n1"], "ranges": []}),
-        (200, {}, {"node": "n1", "routing": "ranges", "leaders": ["n1"], "ranges": HALVES}),
+        (200, {}, {"node": "n1", "routing": "range", "leaders": ["n1"], "ranges": []}),
+        (200, {}, {"node": "n1", "routing": "range", "leaders": ["n1"], "ranges": HALVES}),
     ],
 )
 def test_failed_lookup_is_kept_and_is_no_outage(nodes, producer, skip_time, caplog, response):

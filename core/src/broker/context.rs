@@ -15,7 +15,7 @@ use super::delivery::{
 use super::event::{RemoteRead, ShardEffect};
 use super::expansions::{Expansions, KeptPacks, PageRequest};
 use super::handler_errors::HandlerErrors;
-use super::log::{ExtendedMessage, Isolation, PublishRequest, Record, Segment};
+use super::log::{Isolation, PublishRequest, Record, Segment};
 use super::options::ShardOptions;
 use super::range_calls::RangeCalls;
 use super::read_ahead::ReadAhead;
@@ -109,20 +109,11 @@ pub(crate) struct DeadLetterSource {
     pub(crate) dead_letter: DeadLetter,
 }
 
-/// A dead letter to store.
-#[derive(Debug)]
-pub(crate) struct DeadLetterMessage {
-    /// The publish that stores the dead letter. With `extended`, it only selects the partition.
-    pub(crate) request: PublishRequest,
-    /// The dead letter of an extended message, which is stored by an append.
-    pub(crate) extended: Option<ExtendedMessage>,
-}
-
 /// The dead letters that a shard is publishing.
 #[derive(Debug, Default)]
 pub(crate) struct DeadLetters {
     /// Dead letters that partitions have created and the shard has not routed yet.
-    queued: VecDeque<(DeadLetterSource, DeadLetterMessage)>,
+    queued: VecDeque<(DeadLetterSource, PublishRequest)>,
     in_flight: BTreeMap<RequestId, DeadLetterSource>,
     /// Partitions that wait until fewer dead letters are pending.
     deferred: BTreeSet<PartitionId>,
@@ -139,7 +130,7 @@ impl DeadLetters {
         self.queued.len() + self.in_flight.len()
     }
 
-    pub(crate) fn push(&mut self, source: DeadLetterSource, message: DeadLetterMessage) {
+    pub(crate) fn push(&mut self, source: DeadLetterSource, message: PublishRequest) {
         self.queued.push_back((source, message));
     }
 
@@ -147,7 +138,7 @@ impl DeadLetters {
     pub(crate) fn start_next(
         &mut self,
         allocate_id: impl FnOnce() -> RequestId,
-    ) -> Option<(RequestId, DeadLetterMessage)> {
+    ) -> Option<(RequestId, PublishRequest)> {
         let (source, message) = self.queued.pop_front()?;
         let id = allocate_id();
         self.in_flight.insert(id, source);

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use super::log::{BadEntry, Record};
+use super::log::{BadEntry, Header, Record, Timing};
 use crate::error::ReadFailure;
 use crate::ids::{Epoch, Offset, PartitionId};
 use crate::time::Time;
@@ -105,12 +105,15 @@ impl Expansions {
                     KeptPacks::Kafka => entry.kafka_batch().is_some(),
                     KeptPacks::All => true,
                 };
-            let messages = if entry.is_pack() && !is_kept {
-                self.expand(log, entry, now)
+            let is_full = if !entry.is_pack() || is_kept {
+                Ok(page.fill(std::slice::from_ref(entry)))
+            } else if entry.count() == 1 {
+                // No later page needs this pack.
+                entry.expand(log.0).map(|messages| page.fill(&messages))
             } else {
-                Ok(std::slice::from_ref(entry))
+                self.expand(log, entry, now).map(|messages| page.fill(messages))
             };
-            match messages.map(|messages| page.fill(messages)) {
+            match is_full {
                 Ok(false) => {}
                 Err(error) if page.records.is_empty() => {
                     let index = entry.header().index;
@@ -145,7 +148,9 @@ impl Expansions {
     fn expand(&mut self, log: LogEpoch, pack: &Record, now: Time) -> Result<&[Record], BadEntry> {
         let key = (log, pack.header().offset);
         // A read from before a change of leader, or a salvage, may bring another entry.
-        if self.packs.get(&key).is_none_or(|known| known[0].header() != pack.header()) {
+        let identity = |it: &Header| (it.epoch, it.index, it.timing == Timing::of_removed());
+        let is_same = |known: &Vec<Record>| identity(known[0].header()) == identity(pack.header());
+        if !self.packs.get(&key).is_some_and(is_same) {
             let messages = pack.expand(log.0)?;
             let bytes = messages.iter().map(Record::footprint).sum();
             self.packs.insert(key, messages);

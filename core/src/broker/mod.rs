@@ -2,6 +2,7 @@
 
 pub mod activity;
 pub mod admission;
+mod append;
 pub mod command;
 mod context;
 pub mod dead_letter_gate;

@@ -4,9 +4,7 @@
 //! A client may reuse such an id, as when it forwards a copy to another topic, but its message then
 //! loses those headers. Kafka messages have no id.
 
-use super::log::{
-    Body, ExtendedMessage, REDRIVEN_ID_PREFIX, Record, is_copy_id_text, recipient_in,
-};
+use super::log::{Body, Message, REDRIVEN_ID_PREFIX, Record, is_copy_id_text, recipient_in};
 pub use super::log::{REDRIVEN_TO, copy_id, is_copy_id};
 use super::tombstone_copies::is_redundant_copy;
 use crate::ids::{MessageId, NUMBER_MAX, Offset, PartitionId, TopicName};
@@ -53,7 +51,7 @@ pub type Origin = (u32, Offset);
 
 /// Returns the origin of a message of `topic`, if it was redriven.
 #[must_use]
-pub fn redriven_from(message: &ExtendedMessage, topic: &TopicName) -> Option<Origin> {
+pub fn redriven_from(message: &Message, topic: &TopicName) -> Option<Origin> {
     if is_copy_id(message.id.as_ref()) { parse_redriven_from(message, topic) } else { None }
 }
 
@@ -67,14 +65,14 @@ pub fn remove_redrive_headers<V>(id: Option<&MessageId>, headers: &mut Vec<(Stri
 
 /// Returns the first header with this name, if its value is text.
 #[must_use]
-pub fn header<'a>(message: &'a ExtendedMessage, name: &str) -> Option<&'a str> {
+pub fn header<'a>(message: &'a Message, name: &str) -> Option<&'a str> {
     let (_, value) = message.headers.iter().find(|(one, _)| one == name)?;
     std::str::from_utf8(value.as_deref()?).ok()
 }
 
 /// Returns the topics from which the headers say that a message was copied: as a dead letter, as a
 /// row that a job has rejected, or by a redrive. A client can set these headers too.
-pub fn origin_topics(message: &ExtendedMessage) -> impl Iterator<Item = TopicName> + '_ {
+pub fn origin_topics(message: &Message) -> impl Iterator<Item = TopicName> + '_ {
     let values = [ORIGIN_TOPIC, SOURCE_TOPIC, REDRIVEN_FROM].map(|name| header(message, name));
     let names = values.into_iter().flatten().filter_map(|value| value.split('/').next());
     names.filter_map(|name| TopicName::parse_any(name).ok())
@@ -82,7 +80,7 @@ pub fn origin_topics(message: &ExtendedMessage) -> impl Iterator<Item = TopicNam
 
 /// Returns the value of `REDRIVEN_FROM`. A message that fails again keeps its first position.
 #[must_use]
-pub fn first_position(letter: &ExtendedMessage, topic: &TopicName) -> Option<String> {
+pub fn first_position(letter: &Message, topic: &TopicName) -> Option<String> {
     // A connector's letter has no id of its original, and has the header only if that was a copy.
     let was_copy = header(letter, ORIGIN_ID).is_some_and(is_copy_id_text)
         || header(letter, ORIGIN_CONNECTOR).is_some();
@@ -127,7 +125,7 @@ pub(super) fn recipient(record: &Record) -> Option<String> {
     if !record.may_have_id_prefix(REDRIVEN_ID_PREFIX) {
         return None;
     }
-    recipient_in(&record.body().ok()?).map(str::to_owned)
+    recipient_in(&record.message().ok()??).map(str::to_owned)
 }
 
 /// Returns the topic to which a copy was redriven. Release 0.3.0 stored a copy with its headers
@@ -140,23 +138,19 @@ pub(super) fn redriven_topic(copy: &Record) -> Option<TopicName> {
 
 /// Returns a copy of `partition` as one that is meant for every consumer.
 pub(super) fn without_recipient(record: &Record, partition: PartitionId) -> Record {
-    let Ok(mut body) = record.body() else { return record.clone() };
-    match &mut body {
-        Body::Message(draft) => draft.envelope.headers.retain(|(name, _)| name != REDRIVEN_TO),
-        Body::Extended(message, _) => message.headers.retain(|(name, _)| name != REDRIVEN_TO),
-        Body::Note(_) => {}
-    }
-    Record::seal(partition, *record.header(), &body)
+    let Ok(Some(mut message)) = record.message() else { return record.clone() };
+    message.headers.retain(|(name, _)| name != REDRIVEN_TO);
+    Record::seal(partition, *record.header(), &Body::Message(message))
 }
 
-fn parse_redriven_from(message: &ExtendedMessage, topic: &TopicName) -> Option<Origin> {
+fn parse_redriven_from(message: &Message, topic: &TopicName) -> Option<Origin> {
     let rest = header(message, REDRIVEN_FROM)?.strip_prefix(topic.as_str())?.strip_prefix('/')?;
     let (partition, offset) = rest.split_once('/')?;
     let offset = offset.parse::<u64>().ok().filter(|offset| *offset < NUMBER_MAX)?;
     Some((partition.parse().ok()?, Offset(offset)))
 }
 
-fn failed_at(letter: &ExtendedMessage) -> Option<Origin> {
+fn failed_at(letter: &Message) -> Option<Origin> {
     let offset =
         header(letter, ORIGIN_OFFSET)?.parse::<u64>().ok().filter(|at| *at < NUMBER_MAX)?;
     Some((header(letter, ORIGIN_PARTITION)?.parse().ok()?, Offset(offset)))

@@ -183,7 +183,7 @@ impl Versioned for DeliveryPatch {
 }
 
 impl Condition {
-    fn passes_binary(&self, value: Option<&[u8]>) -> bool {
+    fn passes(&self, value: Option<&[u8]>) -> bool {
         match (self, value) {
             (Self::OneOf(texts), Some(value)) => texts.iter().any(|one| one.as_bytes() == value),
             (Self::Prefix(prefix), Some(value)) => value.starts_with(prefix.as_bytes()),
@@ -216,35 +216,18 @@ impl Filter {
         self.headers.iter().map(|(name, _)| name).chain(tests.flat_map(Condition::texts))
     }
 
-    /// Returns whether a message with this key and these headers passes the filter.
+    /// Returns whether a message with this key and these headers passes the filter. A null header
+    /// value counts as absent.
     #[must_use]
-    pub fn passes(&self, key: Option<&str>, headers: &[(String, String)]) -> bool {
-        self.passes_with(key.map(str::as_bytes), headers, |value| Some(value.as_bytes()))
-    }
-
-    /// Like [`Filter::passes`], for an extended message. A null header value counts as absent.
-    pub(crate) fn passes_binary(
-        &self,
-        key: Option<&[u8]>,
-        headers: &[(String, Option<Bytes>)],
-    ) -> bool {
-        self.passes_with(key, headers, |value| value.as_deref())
-    }
-
-    fn passes_with<V>(
-        &self,
-        key: Option<&[u8]>,
-        headers: &[(String, V)],
-        bytes: fn(&V) -> Option<&[u8]>,
-    ) -> bool {
+    pub fn passes(&self, key: Option<&[u8]>, headers: &[(String, Option<Bytes>)]) -> bool {
         let header = |name: &str| {
             let exact = headers.iter().find(|(header_name, _)| header_name == name);
             let any_case =
                 || headers.iter().find(|(header_name, _)| header_name.eq_ignore_ascii_case(name));
-            exact.or_else(any_case).and_then(|(_, value)| bytes(value))
+            exact.or_else(any_case).and_then(|(_, value)| value.as_deref())
         };
-        self.key.as_ref().is_none_or(|test| test.passes_binary(key))
-            && self.headers.iter().all(|(name, test)| test.passes_binary(header(name)))
+        self.key.as_ref().is_none_or(|test| test.passes(key))
+            && self.headers.iter().all(|(name, test)| test.passes(header(name)))
     }
 }
 
@@ -275,7 +258,7 @@ mod tests {
 
     #[test]
     fn filter_requires_every_condition_to_match() {
-        let headers = vec![("kind".to_owned(), "paid".to_owned())];
+        let headers = vec![("kind".to_owned(), Some("paid".into()))];
         let filter = |key, kind| Filter { key, headers: vec![("kind".to_owned(), kind)] };
         let one_of = |text: &str| Condition::OneOf(vec![text.to_owned()]);
         assert!(filter(None, one_of("paid")).passes(None, &headers));
@@ -285,7 +268,7 @@ mod tests {
                 .passes(None, &headers)
         );
         let prefix = Some(Condition::Prefix("eu-".to_owned()));
-        assert!(filter(prefix, Condition::Exists(true)).passes(Some("eu-1"), &headers));
+        assert!(filter(prefix, Condition::Exists(true)).passes(Some(b"eu-1"), &headers));
         assert!(!filter(None, Condition::Exists(false)).passes(None, &headers));
         assert!(Filter::default().is_open() && Filter::default().passes(None, &[]));
     }
@@ -295,7 +278,9 @@ mod tests {
         let test = Condition::OneOf(vec!["eu".to_owned()]);
         let filter = Filter { key: None, headers: vec![("Region".to_owned(), test)] };
         let passes = |headers: &[(&str, &str)]| {
-            let owned = headers.iter().map(|&(name, value)| (name.to_owned(), value.to_owned()));
+            let owned = headers
+                .iter()
+                .map(|&(name, value)| (name.to_owned(), Some(value.to_owned().into())));
             filter.passes(None, &owned.collect::<Vec<_>>())
         };
         assert!(passes(&[("region", "eu")]) && passes(&[("REGION", "eu")]));

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use crate::broker::command::AppendBatch;
-use crate::broker::log::{AppendOptions, Body, ExtendedMessage, Record};
+use crate::broker::log::{AppendOptions, BadEntry, Body, Message, Record};
 use crate::ids::PartitionId;
+use crate::level::{SAFE_DEFAULTS_LEVEL, Versioned as _};
 use crate::mqtt_topic::EXPIRY;
 
 impl AppendBatch {
@@ -12,28 +13,34 @@ impl AppendBatch {
     /// append at feature level 10, hold it only there.
     pub(crate) fn restore_mqtt_ttls(&mut self) {
         if self.messages.iter().any(|message| mqtt_ttl(message).is_some()) {
-            let options = |message| AppendOptions { ttl: mqtt_ttl(message), tombstone_copy: None };
+            let options =
+                |message| AppendOptions { ttl: mqtt_ttl(message), ..AppendOptions::default() };
             self.options = self.messages.iter().map(options).collect();
         }
     }
 }
 
 impl Record {
-    /// Returns an entry of `partition` for a mirror at feature level 10, which gets the copy of a
-    /// tombstone as an ordinary one.
-    #[must_use]
-    pub fn at_level_10(&self, partition: PartitionId) -> Self {
-        if self.tombstone_copy().is_some()
-            && let Ok(Body::Extended(mut message, position)) = self.body()
-        {
-            message.tombstone_copy = None;
-            return Self::seal(partition, *self.header(), &Body::Extended(message, position));
+    /// Returns an entry of `partition` for a mirror at feature level 10. That gets a newer pack
+    /// message by message, and the copy of a tombstone as an ordinary one.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`BadEntry`] if the entry is malformed.
+    pub fn at_level_10(&self, partition: PartitionId) -> Result<Vec<Self>, BadEntry> {
+        if self.level() < SAFE_DEFAULTS_LEVEL {
+            return Ok(vec![self.clone()]);
         }
-        self.clone()
+        let mut records = self.expand(partition)?;
+        for record in records.iter_mut().filter(|record| record.tombstone_copy().is_some()) {
+            let message = Message { tombstone_copy: None, ..record.message_and_batch()?.0 };
+            *record = Self::seal(partition, *record.header(), &Body::Message(message));
+        }
+        Ok(records)
     }
 }
 
-fn mqtt_ttl(message: &ExtendedMessage) -> Option<Duration> {
+fn mqtt_ttl(message: &Message) -> Option<Duration> {
     let (_, value) = message.headers.iter().find(|(name, _)| name == EXPIRY)?;
     str::from_utf8(value.as_ref()?).ok()?.parse().ok().map(Duration::from_secs)
 }

@@ -54,9 +54,10 @@ enum Start {
 }
 
 impl RequestFrame {
-    /// Encodes a request that needs no later level.
+    /// Encodes a request that needs no later level. Its generated ids enter the dedup window.
     pub(crate) fn encode_level_10(self) -> Vec<u8> {
-        let Self { hops_left, hops_taken, timeout, leader_epochs, request, redrives } = self;
+        let Self { hops_left, hops_taken, timeout, leader_epochs, request, redrives, lanes: _ } =
+            self;
         let mut request = Head::of(request);
         for (position, conditions) in redrives {
             request.messages()[position].envelope.headers.extend(to_headers(conditions));
@@ -102,7 +103,15 @@ impl RequestFrame {
             batch.restore_mqtt_ttls();
         }
         let request = request.upgrade();
-        Ok(Self { hops_left, hops_taken, timeout, leader_epochs, request, redrives })
+        Ok(Self {
+            hops_left,
+            hops_taken,
+            timeout,
+            leader_epochs,
+            request,
+            redrives,
+            lanes: Vec::new(),
+        })
     }
 }
 
@@ -172,7 +181,7 @@ impl Head {
         }
     }
 
-    /// The batch of an atomic append of one message, as which a redrive stores an extended one.
+    /// The batch of an atomic append of one message, as which a redrive stores a binary one.
     fn single_append(&mut self) -> Option<&mut AppendBatch> {
         let Self::Command(request) = self else { return None };
         let Command::Append(batch) = &mut request.command else { return None };

@@ -10,7 +10,7 @@ use super::plan::{Column, Plan, Source, TIME_MAX};
 use super::row_error::RowError;
 use super::row_type::DataType;
 use super::value::Value;
-use crate::broker::log::{ExtendedMessage, Record};
+use crate::broker::log::{Message, Record};
 use crate::ids::{Offset, TopicName};
 use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::time::WallTime;
@@ -33,7 +33,7 @@ pub struct InputMessage {
     /// The time at which the message was stored.
     pub stored: WallTime,
     /// The message.
-    pub message: ExtendedMessage,
+    pub message: Message,
 }
 
 impl InputMessage {
@@ -192,7 +192,7 @@ fn payload_value(payload: Part<'_>) -> Value {
 }
 
 /// The headers as an object of texts. Of several with one name, the last counts.
-fn headers_value(message: &ExtendedMessage) -> Value {
+fn headers_value(message: &Message) -> Value {
     let mut members = Members::default();
     for (name, value) in &message.headers {
         let text = value.as_deref().map(|bytes| String::from_utf8_lossy(bytes).into_owned());

@@ -12,7 +12,7 @@ use super::expression::RegexCache;
 use super::limit_error::LIMIT_NOTE;
 use super::plan::Plan;
 use super::value::Value;
-use crate::broker::log::ExtendedMessage;
+use crate::broker::log::Message;
 use crate::cluster::access::{Action, Actor, Allowance, Traffic};
 use crate::cluster::metadata::View;
 use crate::ids::{PartitionId, TopicName};
@@ -45,7 +45,7 @@ pub trait Extensions: fmt::Debug + Send + Sync {
         &self,
         _: &View,
         _: &TopicName,
-        _: &ExtendedMessage,
+        _: &Message,
         _is_key: bool,
     ) -> Result<Bytes, FormatError> {
         Err(no_registry())
@@ -208,7 +208,7 @@ impl<'a> Environment<'a> {
     pub(super) fn decode(
         &self,
         topic: &TopicName,
-        message: &ExtendedMessage,
+        message: &Message,
         is_key: bool,
         form: JsonForm<'_>,
     ) -> Result<Document<'static>, FormatError> {

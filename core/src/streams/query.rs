@@ -14,7 +14,7 @@ use super::pipeline::{Admission, Mode, Pipeline, Share};
 use super::plan::Plan;
 use super::results::ResultRow;
 use super::value::Value;
-use crate::broker::log::ExtendedMessage;
+use crate::broker::log::Message;
 use crate::ids::{Offset, TopicName};
 use crate::small_limits::Limit;
 use crate::time::WallTime;
@@ -134,8 +134,7 @@ impl QueryRun {
     /// As for [`Self::push`].
     pub fn push_row(&mut self, row: Bytes, env: &Environment<'_>) -> Result<(), StateTooLarge> {
         let (payload, headers) = row_message(row);
-        let message =
-            ExtendedMessage { payload: Some(payload), headers, ..ExtendedMessage::default() };
+        let message = Message { payload: Some(payload), headers, ..Message::default() };
         let topic = self.topic.clone();
         self.push(
             &InputMessage { topic, partition: 0, offset: Offset(0), stored: WallTime(0), message },

@@ -12,7 +12,7 @@ use sprawl_core::cluster::topic::{ConfigPatch, Tier};
 use sprawl_core::ids::*;
 use sprawl_core::state_machine::DiskSpace;
 
-use crate::harness::{Disk, Node, SHARDS, draft, topic};
+use crate::harness::{Disk, Node, SHARDS, plain_message, topic};
 
 /// The configured local retention, in seconds.
 const KEEP: u64 = 400;
@@ -31,12 +31,12 @@ fn archiving(keep: u64) -> ShardOptions {
 
 fn publish(node: &mut Node, topic: &TopicName, ids: std::ops::Range<u64>) {
     for id in ids {
-        let draft = draft(&format!("id-{id}"));
+        let message = plain_message(&format!("id-{id}"));
         let topic = topic.clone();
         node.request(Request::Publish(PublishRequest {
             source: Source(1),
             topic,
-            draft,
+            message,
             options: PublishOptions::default(),
         }));
         node.sync();

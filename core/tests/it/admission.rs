@@ -14,7 +14,7 @@ use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
 use sprawl_core::state_machine::DiskSpace;
 
-use crate::harness::{Disk, Node, draft, published, topic};
+use crate::harness::{Disk, Node, plain_message, published, topic};
 
 /// The longest time that a publish waits in the admission queue.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,12 +31,12 @@ pub(crate) fn busy_node(waiting_bytes: usize) -> (Node, RequestId) {
 }
 
 fn submission(id: &str, source: u64) -> PublishRequest {
-    let mut draft = draft(id);
-    draft.envelope.key = Some("key".to_owned());
+    let mut message = plain_message(id);
+    message.key = Some("key".into());
     PublishRequest {
         source: Source(source),
         topic: topic(),
-        draft,
+        message,
         options: PublishOptions::default(),
     }
 }
@@ -65,6 +65,27 @@ fn single_and_batched_publishes_of_a_client_keep_their_order() {
     assert_eq!(stored.len(), 20);
     assert!(stored.is_sorted(), "{stored:?}");
     assert_eq!(queued_bytes(&node), 0);
+}
+
+#[test]
+fn publishes_of_several_clients_in_one_batch_are_queued_by_client() {
+    let (mut node, _) = busy_node(3_000);
+    let large = |id: &str| {
+        let mut submission = submission(id, 1);
+        submission.message.payload = Some(vec![b'x'; 1_000].into());
+        submission
+    };
+    node.request(Request::Publish(large("a")));
+    // The first client has used up its share of the queue, and the second has not.
+    let batch = vec![large("b"), submission("c", 2), submission("d", 1), submission("e", 2)];
+    let id = node.request(Request::PublishBatch(batch, Routed::default()));
+    node.sync();
+
+    let Response::Batch(outcomes) = &node.responses[&id] else { panic!("not a batch") };
+    let is_shed = |one: &Response| matches!(one, Response::Refused(Refused::OverShare { .. }));
+    assert_eq!(outcomes.iter().map(is_shed).collect::<Vec<_>>(), [true, false, true, false]);
+    let stored = node.read_all().split_off(2);
+    assert!(stored == ["a", "c", "e"] || stored == ["c", "e", "a"], "{stored:?}");
 }
 
 #[test]
@@ -142,7 +163,7 @@ fn oversized_publish_is_accepted_when_queue_is_empty() {
     let (mut node, _) = busy_node(2_000);
     let large = |id: &str| {
         let mut submission = submission(id, 1);
-        submission.draft.payload = vec![b'x'; 100_000].into();
+        submission.message.payload = Some(vec![b'x'; 100_000].into());
         Request::Publish(submission)
     };
     let one = node.request(large("a"));
@@ -177,12 +198,12 @@ fn alternating_subscriptions_both_receive_every_topic() {
     let topics: Vec<TopicName> =
         (0..4).map(|at| format!("t.{at}").parse().expect("valid name")).collect();
     for (topic, at) in topics.iter().cycle().zip(0..80) {
-        let draft = draft(&format!("m-{at}"));
+        let message = plain_message(&format!("m-{at}"));
         let topic = topic.clone();
         node.request(Request::Publish(PublishRequest {
             source: Source(1),
             topic,
-            draft,
+            message,
             options: PublishOptions::default(),
         }));
     }

@@ -1,4 +1,4 @@
-//! Atomic appends: conditions, limits, writers, and the readers of extended messages.
+//! Atomic appends: conditions, limits, writers, and the readers of binary messages.
 
 mod options;
 mod readers;
@@ -9,7 +9,7 @@ use sprawl_core::broker::command::{
     APPEND_BATCH_BYTES_MAX, APPEND_BATCH_MESSAGES_MAX, AppendBatch, Command, CommandResponse,
     PartitionCommand,
 };
-use sprawl_core::broker::log::{ExtendedMessage, RedriveConditions, WriterSequence};
+use sprawl_core::broker::log::{Message, RedriveConditions, WriterSequence};
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::topic::ConfigPatch;
@@ -28,6 +28,13 @@ pub(crate) fn started() -> Node {
     prepared(Node::start(Disk::default()))
 }
 
+/// Like `started`, at a feature level that only the test raises.
+pub(crate) fn started_at(level: u32) -> Node {
+    let mut node = started();
+    node.hold_level(level);
+    node
+}
+
 /// Creates the topic if it is missing.
 fn prepared(mut node: Node) -> Node {
     configure(&mut node, ConfigPatch::default());
@@ -40,24 +47,22 @@ fn configure(node: &mut Node, patch: ConfigPatch) {
 }
 
 /// Returns a message that a publish cannot express.
-pub(crate) fn binary_message() -> ExtendedMessage {
+pub(crate) fn binary_message() -> Message {
     let binary = Some(Bytes::from_static(b"\xff\0"));
-    ExtendedMessage {
-        id: None,
+    Message {
         key: binary.clone(),
         content_type: Some("a/b".to_owned()),
         headers: vec![("h".to_owned(), binary), ("h".to_owned(), None)],
         created: Some(WallTime(9)),
-        payload: None,
-        tombstone_copy: None,
+        ..Message::default()
     }
 }
 
-fn sized(bytes: usize) -> ExtendedMessage {
-    ExtendedMessage { payload: Some(vec![1; bytes].into()), ..ExtendedMessage::default() }
+fn sized(bytes: usize) -> Message {
+    Message { payload: Some(vec![1; bytes].into()), ..Message::default() }
 }
 
-pub(crate) fn batch(messages: Vec<ExtendedMessage>) -> AppendBatch {
+pub(crate) fn batch(messages: Vec<Message>) -> AppendBatch {
     AppendBatch::new(Source(1), messages)
 }
 
@@ -72,7 +77,7 @@ pub(crate) fn by(id: &str, epoch: u64, sequence: u64, count: usize) -> AppendBat
 
 /// Returns a batch with these ids. An empty string gives a message without an id.
 fn with_ids(ids: &[&str]) -> AppendBatch {
-    batch(ids.iter().map(|id| ExtendedMessage { id: id.parse().ok(), ..sized(1) }).collect())
+    batch(ids.iter().map(|id| Message { id: id.parse().ok(), ..sized(1) }).collect())
 }
 
 pub(crate) fn request(batch: AppendBatch) -> Request {
@@ -115,7 +120,7 @@ fn rejected(error: AppendError) -> Outcome {
 }
 
 /// Decodes the messages in the response to a fetch.
-fn messages(response: Option<Response>) -> Vec<ExtendedMessage> {
+fn messages(response: Option<Response>) -> Vec<Message> {
     let Some(Response::Fetched { records, .. }) = response else {
         panic!("expected a fetch response, got {response:?}");
     };
@@ -125,7 +130,7 @@ fn messages(response: Option<Response>) -> Vec<ExtendedMessage> {
 #[test]
 fn batch_is_acknowledged_and_visible_only_once_it_is_durable() {
     let mut node = started();
-    let sent = vec![binary_message(), sized(0), ExtendedMessage::default()];
+    let sent = vec![binary_message(), sized(0), Message::default()];
     let id = send(&mut node, batch(sent.clone()));
     assert_eq!(outcome(&mut node, id), None);
     assert_eq!(messages(node.fetch(Offset(0))), []);
@@ -160,12 +165,12 @@ fn invalid_batch_stores_nothing() {
     let mut node = started();
     let count_max = APPEND_BATCH_MESSAGES_MAX;
     let bytes_max = APPEND_BATCH_BYTES_MAX;
-    let late = ExtendedMessage { created: Some(WallTime(NUMBER_MAX + 1)), ..sized(1) };
+    let late = Message { created: Some(WallTime(NUMBER_MAX + 1)), ..sized(1) };
     let headers = vec![(String::new(), None)];
-    let with_header = batch(vec![ExtendedMessage { headers, ..sized(bytes_max) }]);
+    let with_header = batch(vec![Message { headers, ..sized(bytes_max) }]);
     assert_eq!(with_header.validate_new(), Err(AppendError::TooLarge(bytes_max as u64)));
     assert_eq!(batch(vec![sized(bytes_max)]).validate_new(), Ok(()));
-    let long_key = ExtendedMessage { key: sized(bytes_max + 4_097).payload, ..sized(0) };
+    let long_key = Message { key: sized(bytes_max + 4_097).payload, ..sized(0) };
     assert_eq!(batch(vec![sized(2 * bytes_max)]).validate(), Ok(()), "a large dead letter");
     for (batch, error) in [
         (batch(Vec::new()), AppendError::Empty),
@@ -205,11 +210,11 @@ fn expected_offset_counts_uncommitted_messages_and_does_not_affect_a_retry() {
 #[test]
 fn redrive_is_refused_only_for_an_unsearched_message_of_its_key() {
     let mut node = started();
-    let keyed = |key: &'static str| ExtendedMessage { key: Some(key.into()), ..sized(1) };
+    let keyed = |key: &'static str| Message { key: Some(key.into()), ..sized(1) };
     let redrive = |key: &'static str, partition: u32| {
         let redrive = Some(RedriveConditions { period: None, searched_partition: Some(partition) });
         let id = Some(format!("redriven-{key}").parse().expect("valid id"));
-        let message = ExtendedMessage { id, ..keyed(key) };
+        let message = Message { id, ..keyed(key) };
         AppendBatch { expected_offset: Some(Offset(1)), redrive, ..batch(vec![message]) }
     };
     send(&mut node, batch(vec![keyed("a"), keyed("b"), keyed("c")]));

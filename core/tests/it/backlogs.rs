@@ -12,7 +12,7 @@ use sprawl_core::cluster::subscription::{Condition, DeliveryPatch, Filter, Start
 use sprawl_core::ids::*;
 
 use crate::delivery::{offsets, settle, subscribed};
-use crate::harness::{Disk, Node, draft, subscription, topic};
+use crate::harness::{Disk, Node, plain_message, subscription, topic};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -23,9 +23,9 @@ fn publish(node: &mut Node, key: &str, count: usize, priority: u8) {
         ..PublishOptions::default()
     };
     let one = |number| {
-        let mut draft = draft(&format!("{key}-{number}"));
-        draft.envelope.key = Some(key.to_owned());
-        PublishRequest { source: Source(1), topic: topic(), draft, options: options.clone() }
+        let mut message = plain_message(&format!("{key}-{number}"));
+        message.key = Some(key.to_owned().into());
+        PublishRequest { source: Source(1), topic: topic(), message, options: options.clone() }
     };
     for first in (0..count).step_by(1_000) {
         let batch = (first..count.min(first + 1_000)).map(one).collect();

@@ -5,12 +5,14 @@ mod model;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rand_chacha::ChaCha8Rng;
+use rand_chacha::rand_core::{Rng, SeedableRng};
 use sprawl_core::broker::ShardOptions;
 use sprawl_core::broker::command::{
     AppendBatch, Command, CommandResponse, CompactCommand, PartitionCommand,
 };
 use sprawl_core::broker::event::{ShardEffect, ShardInput};
-use sprawl_core::broker::log::{ExtendedMessage, PublishOptions, PublishRequest, Record};
+use sprawl_core::broker::log::{Message, PublishOptions, PublishRequest, Record};
 use sprawl_core::broker::request::{FetchFrom, Request, Response, Settlement};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{Change, SettingKey, SettingScope, SettingValue};
@@ -19,7 +21,7 @@ use sprawl_core::ids::*;
 use sprawl_core::state_machine::DiskSpace;
 use sprawl_core::time::WallTime;
 
-use crate::harness::{Disk, Node, SHARDS, Unsynced, draft, published, subscription, topic};
+use crate::harness::{Disk, Node, SHARDS, Unsynced, plain_message, published, subscription, topic};
 use crate::tiering::{self, advance, status};
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -44,11 +46,18 @@ pub(crate) fn command(topic: TopicName, command: Command) -> Request {
     Request::Command(Box::new(PartitionCommand { topic, partition: 0, of: None, command }))
 }
 
+/// A payload that keeps its size in a compressed block, even next to those of other keys.
+fn noise(key: &str, bytes: usize) -> Bytes {
+    let mut payload = vec![0; bytes];
+    ChaCha8Rng::seed_from_u64(IdHash::of(key.as_bytes()).slot()).fill_bytes(&mut payload);
+    payload.into()
+}
+
 /// An append of one message without an id. `bytes` is the size of its payload, if it has one.
 pub(crate) fn value(key: &str, bytes: Option<usize>) -> Command {
+    let payload = bytes.map(|bytes| noise(key, bytes));
     let key = Some(Bytes::from(key.to_owned())).filter(|key| !key.is_empty());
-    let payload = bytes.map(|bytes| vec![7; bytes].into());
-    let messages = vec![ExtendedMessage { key, payload, ..ExtendedMessage::default() }];
+    let messages = vec![Message { key, payload, ..Message::default() }];
     Command::Append(AppendBatch::new(Source(1), messages))
 }
 
@@ -65,14 +74,14 @@ fn put_all(node: &mut Node, keys: &str, bytes: usize) {
 
 /// Publishes a message that has an id, and returns its offset and whether it is a duplicate.
 fn publish(node: &mut Node, (id, key): (&str, &str), bytes: usize, delay: Duration) -> (u64, bool) {
-    let mut draft = draft(id);
-    draft.envelope.key = Some(key.to_owned());
-    draft.payload = vec![7; bytes].into();
+    let mut message = plain_message(id);
+    message.key = Some(key.to_owned().into());
+    message.payload = Some(noise(key, bytes));
     let options = PublishOptions { delay, ..PublishOptions::default() };
     let id = node.request(Request::Publish(PublishRequest {
         source: Source(1),
         topic: topic(),
-        draft,
+        message,
         options,
     }));
     node.sync();
@@ -181,6 +190,21 @@ fn busy_topic_stays_small_and_a_large_table_is_rewritten_rarely() {
     node.advance(DAY);
     advance(&mut node, 5);
     assert_eq!(offsets(&mut node), (229..241).collect::<Vec<_>>());
+}
+
+#[test]
+fn survivors_are_compressed() {
+    let mut node = start();
+    for key in ["a", "a", "b"] {
+        let payload = Some(vec![7; LARGE].into());
+        let message = Message { key: Some(key.into()), payload, ..Message::default() };
+        node.request(command(topic(), Command::Append(AppendBatch::new(Source(1), vec![message]))));
+        node.sync();
+    }
+    let before = read(&mut node);
+    compact(&mut node);
+    assert!(disk_bytes(&node) < LARGE / 10, "{}", disk_bytes(&node));
+    assert!(read(&mut node.crash()) == before[1..]);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
 
 use crate::delivery::{settle, tokens};
-use crate::harness::{Disk, Node, draft, published, topic};
+use crate::harness::{Disk, Node, plain_message, published, topic};
 
 fn start(creation: CreationPolicy) -> Node {
     Node::start_with(Disk::default(), ShardOptions { creation, ..ShardOptions::default() })
@@ -100,7 +100,7 @@ fn batch_creates_topics_up_to_limit_and_rejects_the_rest() {
         PublishRequest {
             source: Source(1),
             topic,
-            draft: draft(name),
+            message: plain_message(name),
             options: PublishOptions::default(),
         }
     };

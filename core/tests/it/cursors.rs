@@ -23,7 +23,7 @@ use sprawl_core::ids::*;
 use sprawl_core::state_machine::DiskSpace;
 
 use crate::delivery::NACK;
-use crate::harness::{Disk, Node, SHARDS, draft, subscription, topic};
+use crate::harness::{Disk, Node, SHARDS, plain_message, subscription, topic};
 
 pub(crate) const A: MemberId = MemberId(0xa);
 pub(crate) const B: MemberId = MemberId(0xb);
@@ -101,9 +101,21 @@ impl Fixture {
     }
 
     fn plain(keys: &str, cache_bytes: usize) -> Self {
-        let mut fixture = Self::start(keys, options(cache_bytes));
-        fixture.node.subscribe();
-        fixture.node.sync();
+        Self::start(keys, options(cache_bytes)).with_subscription()
+    }
+
+    fn with_subscription(mut self) -> Self {
+        self.node.subscribe();
+        self.node.sync();
+        self
+    }
+
+    /// Starts a node that reads every message from the disk. Each has its own entry, because even a
+    /// shard without a cache keeps the last pack that it has expanded.
+    fn on_disk(keys: &str) -> Self {
+        let (first, others) = keys.split_at(1);
+        let mut fixture = Self::start(first, options(0));
+        others.chars().for_each(|key| fixture.publish(&key.to_string()));
         fixture
     }
 
@@ -120,13 +132,13 @@ impl Fixture {
     }
 
     fn publish_with(&mut self, keys: &str, options: PublishOptions) {
-        let message = |key: char| {
+        let request = |key: char| {
             self.published += 1;
-            let mut draft = draft(&self.published.to_string());
-            draft.envelope.key = (key != '-').then(|| key.to_string());
-            PublishRequest { source: Source(1), topic: topic(), draft, options: options.clone() }
+            let mut message = plain_message(&self.published.to_string());
+            message.key = (key != '-').then(|| key.to_string().into());
+            PublishRequest { source: Source(1), topic: topic(), message, options: options.clone() }
         };
-        let items = keys.chars().map(message).collect();
+        let items = keys.chars().map(request).collect();
         self.node.request(Request::PublishBatch(items, Routed::default()));
         self.node.sync();
     }

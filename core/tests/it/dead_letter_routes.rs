@@ -18,7 +18,7 @@ use sprawl_core::ids::{ShardId, Source};
 use crate::dead_letters::{read_topic, reject};
 use crate::delivery::subscribed;
 use crate::harness::cluster::brokers::name;
-use crate::harness::{Node, SHARDS, Unsynced, draft, published, topic};
+use crate::harness::{Node, SHARDS, Unsynced, plain_message, published, topic};
 
 const TARGET: &str = "failed";
 
@@ -149,7 +149,7 @@ fn publish_that_was_admitted_for_an_existing_topic_creates_none() {
         node.request(Request::Publish(PublishRequest {
             source,
             topic,
-            draft: draft("m"),
+            message: plain_message("m"),
             options: PublishOptions::default(),
         }))
     });

@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use sprawl_core::broker::log::{Body, PublishOptions, PublishRequest};
+use bytes::Bytes;
+use sprawl_core::broker::log::{Body, PublishOptions, PublishRequest, Record};
 use sprawl_core::broker::request::{FetchFrom, Request, Response, Routed, Settlement};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
@@ -12,7 +13,7 @@ use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
 
 use crate::delivery::{NACK, offsets, settle, subscribed, tokens};
-use crate::harness::{Disk, Node, draft, subscription, topic};
+use crate::harness::{Disk, Node, id_of, plain_message, subscription, topic};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -30,23 +31,27 @@ pub(crate) fn read_topic(node: &mut Node, topic: &str) -> Vec<(String, Vec<(Stri
     let Some(Response::Fetched { records, .. }) = node.responses.remove(&id) else {
         return Vec::new();
     };
-    let read = |record: &sprawl_core::broker::log::Record| match record.body() {
-        Ok(Body::Message(draft)) => (draft.envelope.id.to_string(), draft.envelope.headers),
-        other => panic!("expected a message, got {other:?}"),
-    };
-    records.iter().map(read).collect()
+    records.iter().map(|record| (id_of(record), text_headers(record))).collect()
+}
+
+/// Returns the headers of a published message.
+fn text_headers(record: &Record) -> Vec<(String, String)> {
+    let message = record.message().expect("a valid entry").expect("a message");
+    assert!(message.is_published, "{message:?}");
+    let text = |value: Option<Bytes>| String::from_utf8(value.expect("a value").to_vec());
+    message.headers.into_iter().map(|(name, value)| (name, text(value).expect("text"))).collect()
 }
 
 #[test]
 fn dead_letter_has_origin_header_despite_client_headers() {
     let mut node = subscribed(DeliveryPatch::default());
     let topic = topic();
-    let mut draft = draft("m");
-    draft.envelope.headers.push(("Sprawl-Dead-Reason".to_owned(), "none".to_owned()));
+    let mut message = plain_message("m");
+    message.headers.push(("Sprawl-Dead-Reason".to_owned(), Some("none".into())));
     node.request(Request::Publish(PublishRequest {
         source: Source(1),
         topic,
-        draft,
+        message,
         options: PublishOptions::default(),
     }));
     node.sync();
@@ -122,7 +127,7 @@ fn dead_letters_of_one_partition_do_not_starve_another() {
         let one = |number: usize| PublishRequest {
             source: Source(1),
             topic: name.parse().expect("valid name"),
-            draft: draft(&format!("{name}-{number}")),
+            message: plain_message(&format!("{name}-{number}")),
             options: PublishOptions::default(),
         };
         node.request(Request::PublishBatch((0..EACH).map(one).collect(), Routed::default()));
@@ -181,11 +186,11 @@ fn dead_letter_topic_size_limit_applies_to_clients_only() {
     node.sync();
     assert_eq!(reject(&mut node), 1);
     assert_eq!(read_topic(&mut node, "_dead.orders").len(), 1);
-    let draft = draft("large");
+    let message = plain_message("large");
     let id = node.request(Request::Publish(PublishRequest {
         source: Source(1),
         topic: name,
-        draft,
+        message,
         options: PublishOptions::default(),
     }));
     assert!(matches!(node.responses[&id], Response::Refused(Refused::PayloadTooLarge(_, 1))));
@@ -196,13 +201,12 @@ fn dead_letter_keeps_original_attributes_and_does_not_expire() {
     let mut node = subscribed(DeliveryPatch::default());
     let priority = Priority::new(9).expect("valid priority");
     let options = PublishOptions { ttl: Some(90 * SECOND), priority, ..PublishOptions::default() };
-    let mut draft = draft("m");
-    draft.envelope.key = Some("k".to_owned());
-    draft.envelope.content_type = Some("text/plain".to_owned());
-    draft.envelope.sequence =
-        Some(Sequence { producer: "p".parse().expect("valid name"), number: 7 });
+    let mut message = plain_message("m");
+    message.key = Some("k".into());
+    message.content_type = Some("text/plain".to_owned());
+    message.sequence = Some(Sequence { producer: "p".parse().expect("valid name"), number: 7 });
     let original =
-        PublishRequest { source: Source(1), topic: topic(), draft: draft.clone(), options };
+        PublishRequest { source: Source(1), topic: topic(), message: message.clone(), options };
     node.request(Request::Publish(original));
     node.sync();
     assert_eq!(reject(&mut node), 1);
@@ -216,11 +220,12 @@ fn dead_letter_keeps_original_attributes_and_does_not_expire() {
     let timing = records[0].header().timing;
     assert_eq!((timing.priority, timing.expires), (priority, None));
     let Ok(Body::Message(dead)) = records[0].body() else { panic!("expected a message") };
-    assert_eq!(dead.envelope.key, draft.envelope.key);
-    assert_eq!(dead.envelope.content_type, draft.envelope.content_type);
+    assert_eq!(dead.key, message.key);
+    assert_eq!(dead.content_type, message.content_type);
+    let headers = text_headers(&records[0]);
     for (name, value) in [("Ttl", "90000ms"), ("Producer", "p"), ("Sequence", "7")] {
         let header = (format!("Sprawl-Dead-{name}"), value.to_owned());
-        assert!(dead.envelope.headers.contains(&header), "{:?}", dead.envelope.headers);
+        assert!(headers.contains(&header), "{headers:?}");
     }
 }
 

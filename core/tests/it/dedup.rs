@@ -3,21 +3,21 @@
 use std::time::Duration;
 
 use sprawl_core::broker::log::{
-    ControlRecord, Draft, PublishOptions, PublishRequest, Recovery, Replica,
+    ControlRecord, Message, PublishOptions, PublishRequest, Recovery, Replica,
 };
 use sprawl_core::broker::request::Request;
 use sprawl_core::health::ConcernKind;
-use sprawl_core::ids::Source;
+use sprawl_core::ids::{MessageId, Source};
 use sprawl_core::wire;
 
-use crate::harness::{Disk, Node, draft, published};
+use crate::harness::{Disk, Node, published};
 
 /// Publishes a message, and returns whether it was a duplicate.
 fn publish(node: &mut Node, topic: &str, id: usize, bytes: usize) -> bool {
-    let draft = Draft { payload: vec![7; bytes].into(), ..draft(&id.to_string()) };
+    let message = Message::published(id.to_string().parse().expect("an id"), vec![7; bytes]);
     let topic = topic.parse().expect("a topic");
     let request =
-        PublishRequest { source: Source(1), topic, draft, options: PublishOptions::default() };
+        PublishRequest { source: Source(1), topic, message, options: PublishOptions::default() };
     let request = node.request(Request::Publish(request));
     node.sync();
     published(node.responses.get(&request)).expect("the message is stored").1
@@ -52,7 +52,7 @@ fn recovery_reads_id_lists_instead_of_messages_unless_they_are_damaged() {
     assert!(few < 20 << 20 && many > 70 << 20, "{few} and {many} bytes");
     assert_eq!(listed.state_digest(), replayed.state_digest());
     for id in 0..400 {
-        let hash = draft(&id.to_string()).envelope.id.hash();
+        let hash = id.to_string().parse::<MessageId>().expect("an id").hash();
         assert_eq!(listed.remembers(hash), replayed.remembers(hash), "{id}");
         assert!(listed.remembers(hash) || id < 100, "{id}");
     }

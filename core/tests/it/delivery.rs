@@ -16,7 +16,7 @@ use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
 use sprawl_core::time::WallTime;
 
-use crate::harness::{Disk, Node, SHARDS, draft, published, subscription, topic};
+use crate::harness::{Disk, Node, SHARDS, plain_message, published, subscription, topic};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -215,9 +215,9 @@ fn with_filtered_backlog_on_disk(key: Option<&str>) -> Node {
     for number in 0..40 {
         node.publish(&format!("m-{number}"));
     }
-    let mut wanted = draft("wanted");
-    wanted.envelope.key = key.map(str::to_owned);
-    node.publish_draft(wanted, PublishOptions::default());
+    let mut wanted = plain_message("wanted");
+    wanted.key = key.map(|key| key.to_owned().into());
+    node.publish_message(wanted, PublishOptions::default());
     node.sync();
 
     node.crash_with(ShardOptions { cache_bytes: 1, ..ShardOptions::default() })
@@ -309,17 +309,16 @@ fn pattern_subscription_includes_topics_created_later() {
     let topic = "orders.eu.paid".parse().expect("valid name");
     let options = PublishOptions::default();
     let other = "bills".parse().expect("valid name");
-    let draft = |id: &str| crate::harness::draft(id);
     node.request(Request::Publish(PublishRequest {
         source: Source(1),
         topic,
-        draft: draft("a"),
+        message: plain_message("a"),
         options: options.clone(),
     }));
     node.request(Request::Publish(PublishRequest {
         source: Source(1),
         topic: other,
-        draft: draft("b"),
+        message: plain_message("b"),
         options,
     }));
     node.sync();
@@ -335,7 +334,7 @@ fn pattern_over_hundreds_of_topics_starts_at_a_timestamp() {
         let one = |number: usize| PublishRequest {
             source: Source(1),
             topic: format!("orders.{number}").parse().expect("valid name"),
-            draft: crate::harness::draft(&format!("{when}-{number}")),
+            message: plain_message(&format!("{when}-{number}")),
             options: PublishOptions::default(),
         };
         node.request(Request::PublishBatch((0..TOPICS).map(one).collect(), Routed::default()));
@@ -393,7 +392,7 @@ fn batch_has_one_outcome_per_message() {
     let mut node = Node::start(Disk::default());
     let item = |topic: &str, id: &str, options| {
         let topic = topic.parse().expect("valid name");
-        PublishRequest { source: Source(1), topic, draft: crate::harness::draft(id), options }
+        PublishRequest { source: Source(1), topic, message: plain_message(id), options }
     };
     let moved = PublishOptions { expected: Some(Offset(7)), ..PublishOptions::default() };
     let options = PublishOptions::default();
@@ -504,13 +503,13 @@ fn fetch_by_id_of_expired_message_returns_not_found() {
 /// Publishes messages so large that only 13 fit in one pull response.
 fn publish_large(node: &mut Node, numbers: std::ops::Range<u64>) {
     for number in numbers {
-        let mut draft = crate::harness::draft(&format!("m-{number}"));
-        draft.payload = vec![b'x'; 300_000].into();
+        let mut message = plain_message(&format!("m-{number}"));
+        message.payload = Some(vec![b'x'; 300_000].into());
         let topic = topic();
         node.request(Request::Publish(PublishRequest {
             source: Source(1),
             topic,
-            draft,
+            message,
             options: PublishOptions::default(),
         }));
     }
@@ -564,13 +563,13 @@ fn leased_but_unread_messages_keep_their_order() {
 fn producer_sequence_detects_duplicates_past_dedup_window_and_restart() {
     let mut node = Node::start(Disk::default());
     let numbered = |node: &mut Node, id: &str, number: u64| {
-        let mut draft = crate::harness::draft(id);
+        let mut message = plain_message(id);
         let producer = "sensor-7".parse().expect("valid name");
-        draft.envelope.sequence = Some(Sequence { producer, number });
+        message.sequence = Some(Sequence { producer, number });
         node.request(Request::Publish(PublishRequest {
             source: Source(1),
             topic: topic(),
-            draft,
+            message,
             options: PublishOptions::default(),
         }))
     };

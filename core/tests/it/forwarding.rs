@@ -28,8 +28,8 @@ use sprawl_core::ids::*;
 use sprawl_core::state_machine::DiskSpace;
 use sprawl_core::time::WallTime;
 
-use crate::harness::cluster::brokers::{BrokerCluster, Link, disks, id_of, message, name};
-use crate::harness::{published, subscription};
+use crate::harness::cluster::brokers::{BrokerCluster, Link, disks, message, name};
+use crate::harness::{id_of, published, subscription};
 
 /// The time limit for retrying a forwarded request.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);

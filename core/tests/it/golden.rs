@@ -4,6 +4,7 @@
 mod access;
 mod appends;
 mod groups;
+mod lanes;
 mod peer_requests;
 mod tagged;
 mod task_calls;
@@ -14,8 +15,8 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, FileFailurePersistence};
 use sprawl_core::broker::log::{
-    Attempt, BadEntry, Body, CarriedMessage, ControlRecord, Draft, Envelope, Header, LeaseChange,
-    LeaseState, Record, Segment, Timing,
+    Attempt, BadEntry, Body, CarriedMessage, ControlRecord, Header, LeaseChange, LeaseState,
+    Message, Record, Segment, Timing,
 };
 use sprawl_core::broker::replication::message::{
     EntryId, MatchOutcome, ReplicaMessage, SnapshotMeta,
@@ -310,15 +311,9 @@ fn timing() -> Timing {
     Timing { due: WallTime(6), expires: Some(WallTime(7)), priority }
 }
 
-fn draft(payload: &'static [u8]) -> Draft {
-    let envelope = Envelope {
-        id: "id".parse().expect("valid id"),
-        key: Some("k".to_owned()),
-        sequence: None,
-        content_type: None,
-        headers: vec![("h".to_owned(), "v".to_owned())],
-    };
-    Draft { envelope, payload: Bytes::from_static(payload) }
+fn text_message(payload: &'static [u8]) -> Message {
+    let headers = vec![("h".to_owned(), Some("v".into()))];
+    Message { key: Some("k".into()), headers, ..Message::published(name("id"), payload) }
 }
 
 fn segment() -> Segment {
@@ -350,7 +345,7 @@ fn offset_reservation_has_its_bytes() {
 #[test]
 fn each_entry_has_its_bytes() {
     let mut forms = Encodings::default();
-    forms.entry("message", Body::Message(draft(b"payload")));
+    forms.entry("message", Body::Message(text_message(b"payload")));
     let leases = [LeaseState::Held(WallTime(8)), LeaseState::Released, LeaseState::Rejected]
         .map(|state| LeaseChange { offset: Offset(2), attempt: 3, state });
     let notes = [
@@ -397,8 +392,9 @@ fn each_entry_has_its_bytes() {
         is_message: true,
         timing,
     };
-    let carried = vec![CarriedMessage::new(&header, draft(b"payload"))];
-    let note = ControlRecord::TrimCarrying { below: Offset(7), carried, dropped: vec![Offset(1)] };
+    let message = text_message(b"payload");
+    let carried = vec![CarriedMessage::new(&header, message)];
+    let note = ControlRecord::trim_carrying(Offset(7), carried, vec![Offset(1)]);
     forms.entry("trim-carrying", Body::Note(note));
     insta::assert_snapshot!(forms.0);
 }
@@ -444,7 +440,8 @@ fn each_message_between_replicas_has_its_bytes() {
 
 #[test]
 fn an_entry_is_good_in_one_place_only() {
-    let record = Record::seal(PartitionId(1), header(true), &Body::Message(draft(b"payload")));
+    let record =
+        Record::seal(PartitionId(1), header(true), &Body::Message(text_message(b"payload")));
     let elsewhere = Record::open(PartitionId(2), record.bytes().clone());
     assert_eq!(elsewhere, Err(BadEntry::Checksum));
     for at in 0..record.len() {
@@ -493,8 +490,10 @@ proptest! {
         payload in prop::collection::vec(any::<u8>(), 0..2_000),
         [epoch, index, offset, time] in prop::array::uniform4(0..=NUMBER_MAX),
     ) {
-        let envelope = Envelope { id: name(&id), key, sequence: None, content_type, headers };
-        let body = Body::Message(Draft { envelope, payload: payload.into() });
+        let key = key.map(Bytes::from);
+        let headers = Message::text_headers(headers);
+        let plain = Message::published(name(&id), payload);
+        let body = Body::Message(Message { key, content_type, headers, ..plain });
         let header = Header {
             epoch: Epoch(epoch),
             index: EntryIndex(index),

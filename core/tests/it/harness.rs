@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use sprawl_core::broker::event::{ShardEffect, ShardInput};
 use sprawl_core::broker::log::{
-    Body, Draft, Envelope, PublishOptions, PublishRequest, Record, Recovery, WriteBatch,
+    Message, PublishOptions, PublishRequest, Record, Recovery, WriteBatch,
 };
 use sprawl_core::broker::request::{FetchFrom, Request, Response, entry_shard};
 use sprawl_core::broker::{Shard, ShardOptions, ShardSeed};
@@ -79,7 +79,7 @@ impl Default for Disk {
 }
 
 impl Disk {
-    /// Returns a partition's messages below an index.
+    /// Returns a partition's entries below an index that hold messages. It does not expand packs.
     pub(crate) fn messages(
         &self,
         id: PartitionId,
@@ -452,14 +452,18 @@ impl Node {
     }
 
     pub(crate) fn publish_with(&mut self, id: &str, options: PublishOptions) -> RequestId {
-        self.publish_draft(draft(id), options)
+        self.publish_message(plain_message(id), options)
     }
 
-    pub(crate) fn publish_draft(&mut self, draft: Draft, options: PublishOptions) -> RequestId {
+    pub(crate) fn publish_message(
+        &mut self,
+        message: Message,
+        options: PublishOptions,
+    ) -> RequestId {
         self.request(Request::Publish(PublishRequest {
             source: Source(1),
             topic: topic(),
-            draft,
+            message,
             options,
         }))
     }
@@ -528,29 +532,24 @@ impl Node {
 
     pub(crate) fn read_all(&mut self) -> Vec<String> {
         match self.fetch(Offset(0)) {
-            Some(Response::Fetched { records, .. }) => records
-                .iter()
-                .map(|record| match record.body() {
-                    Ok(Body::Message(draft)) => draft.envelope.id.to_string(),
-                    other => panic!("expected a message, got {other:?}"),
-                })
-                .collect(),
+            Some(Response::Fetched { records, .. }) => records.iter().map(id_of).collect(),
             Some(Response::Refused(Refused::NoTopic(_))) => Vec::new(),
             other => panic!("expected an immediate fetch response, got {other:?}"),
         }
     }
 }
 
-/// Returns a message whose payload is its id.
-pub(crate) fn draft(id: &str) -> Draft {
-    let envelope = Envelope {
-        id: id.parse().expect("valid id"),
-        key: None,
-        sequence: None,
-        content_type: None,
-        headers: Vec::new(),
-    };
-    Draft { envelope, payload: Bytes::from(id.to_owned()) }
+/// Returns a published message whose payload is its id.
+pub(crate) fn plain_message(id: &str) -> Message {
+    Message::published(id.parse().expect("valid id"), id.to_owned())
+}
+
+/// Returns the id of a stored message.
+pub(crate) fn id_of(record: &Record) -> String {
+    match record.message() {
+        Ok(Some(Message { id: Some(id), .. })) => id.to_string(),
+        other => panic!("expected a message with an id, got {other:?}"),
+    }
 }
 
 pub(crate) fn topic() -> TopicName {

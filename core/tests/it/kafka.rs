@@ -7,8 +7,7 @@ use sprawl_core::broker::command::{
     Command, CommandResponse, CompactCommand, CursorAction, CursorCommand,
 };
 use sprawl_core::broker::log::{
-    CommitStamp, CommittedOffset, ExtendedMessage, Isolation, LogBounds, MarkerKind,
-    TransactionMarker,
+    CommitStamp, CommittedOffset, Isolation, LogBounds, MarkerKind, Message, TransactionMarker,
 };
 use sprawl_core::broker::request::{
     LocalRequest, LogRead, LogWatch, ProducerBatch, Request, Response,
@@ -52,7 +51,7 @@ fn produce(node: &mut Node, sequence: Option<u32>, created: u64) -> Result<(u64,
     let created = Some(WallTime(created));
     let batch = ProducerBatch {
         source: Source(1),
-        messages: vec![ExtendedMessage { key, payload, created, ..ExtendedMessage::default() }],
+        messages: vec![Message { key, payload, created, ..Message::default() }],
         producer: sequence.map(|sequence| (PRODUCER, sequence)),
         is_transactional: sequence.is_some(),
         needs_replicas: true,
@@ -125,7 +124,7 @@ fn batch_may_be_as_large_as_the_largest_entry() {
         let payload = Some(bytes.slice(..payload));
         let batch = ProducerBatch {
             source: Source(1),
-            messages: vec![ExtendedMessage { key, payload, ..ExtendedMessage::default() }; count],
+            messages: vec![Message { key, payload, ..Message::default() }; count],
             producer: None,
             is_transactional: false,
             needs_replicas: true,

@@ -11,15 +11,15 @@ use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
 
-use crate::harness::{Disk, Node, draft, subscription};
+use crate::harness::{Disk, Node, plain_message, subscription};
 
 /// Publishes one message to each of `topics` topics, without syncing.
 fn publish_to_each(node: &mut Node, topics: usize, bytes: usize) -> RequestId {
     let one = |number: usize| {
-        let mut draft = draft("m");
-        draft.payload = Bytes::from(vec![0; bytes]);
+        let mut message = plain_message("m");
+        message.payload = Some(Bytes::from(vec![0; bytes]));
         let topic = format!("many.{number}").parse().expect("valid name");
-        PublishRequest { source: Source(1), topic, draft, options: PublishOptions::default() }
+        PublishRequest { source: Source(1), topic, message, options: PublishOptions::default() }
     };
     node.request(Request::PublishBatch((0..topics).map(one).collect(), Routed::default()))
 }

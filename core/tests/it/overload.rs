@@ -12,7 +12,7 @@ use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
 use sprawl_core::time::Time;
 
-use crate::harness::{Disk, Node, Unsynced, draft, topic};
+use crate::harness::{Disk, Node, Unsynced, plain_message, topic};
 
 const PAYLOAD_BYTES: usize = 1_024;
 /// The disk's throughput in messages per second. Each sync also takes `SYNC_LATENCY`.
@@ -122,13 +122,13 @@ impl Workload {
     fn send(&mut self, at: usize) {
         let client = &mut self.clients[at];
         client.sent += 1;
-        let mut draft = draft(&format!("{at}-{}", client.sent));
-        draft.payload = Bytes::from(vec![0; PAYLOAD_BYTES]);
+        let mut message = plain_message(&format!("{at}-{}", client.sent));
+        message.payload = Some(Bytes::from(vec![0; PAYLOAD_BYTES]));
         let source = Source(at as u64 + 1);
         let submission = PublishRequest {
             source,
             topic: (self.topics)(at),
-            draft,
+            message,
             options: PublishOptions::default(),
         };
         let id = self.node.request(Request::Publish(submission));
@@ -248,12 +248,12 @@ fn burst_within_the_queue_limit_is_not_rejected() {
     node.sync();
     let mut ids = Vec::new();
     for number in 0..2_000 {
-        let mut draft = draft(&format!("{number}"));
-        draft.payload = Bytes::from(vec![0; 10 * PAYLOAD_BYTES]);
+        let mut message = plain_message(&format!("{number}"));
+        message.payload = Some(Bytes::from(vec![0; 10 * PAYLOAD_BYTES]));
         let submission = PublishRequest {
             source: Source(1),
             topic: topic(),
-            draft,
+            message,
             options: PublishOptions::default(),
         };
         ids.push(node.request(Request::Publish(submission)));

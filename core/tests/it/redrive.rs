@@ -2,7 +2,7 @@
 
 use sprawl_core::broker::command::CursorAction;
 use sprawl_core::broker::log::{
-    CommitStamp, CommittedOffset, Isolation, Period, PublishOptions, RedriveConditions,
+    CommitStamp, CommittedOffset, Isolation, Message, Period, PublishOptions, RedriveConditions,
 };
 use sprawl_core::broker::origin_headers::{
     REDRIVEN_FROM, REDRIVEN_TO, copy_id, remove_redrive_headers,
@@ -17,7 +17,7 @@ use sprawl_core::time::WallTime;
 use crate::cursors::{cursor_request, position_of};
 use crate::dead_letters::read_topic;
 use crate::delivery::{offsets, subscribed};
-use crate::harness::{Node, Unsynced, draft, subscription, topic};
+use crate::harness::{Node, Unsynced, plain_message, subscription, topic};
 
 /// Starts a node whose topic has a copy for another consumer, one for the test's subscription, and
 /// a client's message that has the header of a copy, and an id with its prefix.
@@ -63,9 +63,9 @@ fn kafka_offsets(node: &mut Node) -> Vec<u64> {
 }
 
 fn publish(node: &mut Node, id: &str, header: (String, String)) {
-    let mut draft = draft(id);
-    draft.envelope.headers = vec![header];
-    node.publish_draft(draft, PublishOptions::default());
+    let mut message = plain_message(id);
+    message.headers = Message::text_headers([header]);
+    node.publish_message(message, PublishOptions::default());
     node.sync();
 }
 
@@ -79,7 +79,7 @@ fn copy_is_stored_only_within_its_period() {
     ] {
         let period = Some(Period { from: WallTime(from), until: WallTime(until) });
         let redrive = Some(Box::new(RedriveConditions { period, searched_partition: None }));
-        node.publish_draft(draft(id), PublishOptions { redrive, ..PublishOptions::default() });
+        node.publish_with(id, PublishOptions { redrive, ..PublishOptions::default() });
         node.sync();
     }
     assert_eq!(read_topic(&mut node, "orders"), [("redriven-due".to_owned(), Vec::new())]);
@@ -113,12 +113,12 @@ fn subscription_skips_the_copies_for_others() {
 fn stored_copy_from_another_topic_reaches_every_reader() {
     let mut node = subscribed(DeliveryPatch::default());
     for (number, from) in [(0, "orders/0/7"), (1, "mail/0/7"), (2, "orders.eu/0/7")] {
-        let mut draft = draft(copy_id(IdHash(number)).as_str());
-        draft.envelope.headers = vec![
+        let mut message = plain_message(copy_id(IdHash(number)).as_str());
+        message.headers = Message::text_headers([
             (REDRIVEN_FROM.to_owned(), from.to_owned()),
             (REDRIVEN_TO.to_owned(), "other".to_owned()),
-        ];
-        node.publish_draft(draft, PublishOptions::default());
+        ]);
+        node.publish_message(message, PublishOptions::default());
         node.sync();
     }
     assert_eq!(kafka_offsets(&mut node), [1, 2]);

@@ -22,7 +22,7 @@ use sprawl_core::ids::*;
 use sprawl_core::key_order::KeyOrder;
 use sprawl_core::level::{GROUPS_LEVEL, SAFE_DEFAULTS_LEVEL, SETTINGS_LEVEL};
 
-use crate::harness::{Disk, Node, draft, force_retire, registration, subscription, topic};
+use crate::harness::{Disk, Node, force_retire, plain_message, registration, subscription, topic};
 
 pub(crate) const SPLIT: Resize = Resize::Split { partition: 0 };
 pub(crate) const MERGE_BACK: Resize = Resize::Merge { partition: 1, into: Some(0) };
@@ -35,9 +35,14 @@ pub(crate) fn key_in(quarter: u64) -> String {
 }
 
 pub(crate) fn keyed(id: &str, key: &str) -> PublishRequest {
-    let mut draft = draft(id);
-    draft.envelope.key = Some(key.to_owned());
-    PublishRequest { source: Source(1), topic: topic(), draft, options: PublishOptions::default() }
+    let mut message = plain_message(id);
+    message.key = Some(key.to_owned().into());
+    PublishRequest {
+        source: Source(1),
+        topic: topic(),
+        message,
+        options: PublishOptions::default(),
+    }
 }
 
 /// Returns the partition, offset and duplicate flag of a successful publish.
@@ -484,9 +489,9 @@ fn publishes_in_the_admission_queue_are_stored_before_the_range_is_ceded() {
         if number == 40 {
             node.request_control(ControlRequest::Resize { topic: topic(), resize: SPLIT });
         }
-        let mut message = keyed(&format!("m{number}"), &key_in(3));
-        message.draft.payload = Bytes::from(vec![0; 40 << 10]);
-        ids.push(node.request(Request::Publish(message)));
+        let mut request = keyed(&format!("m{number}"), &key_in(3));
+        request.message.payload = Some(Bytes::from(vec![0; 40 << 10]));
+        ids.push(node.request(Request::Publish(request)));
         if number >= 40 {
             node.sync_one();
             node.advance(Duration::from_millis(1));

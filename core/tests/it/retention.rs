@@ -4,20 +4,23 @@
 use std::time::Duration;
 
 use sprawl_core::broker::ShardOptions;
-use sprawl_core::broker::command::CursorAction;
+use sprawl_core::broker::command::{AppendBatch, CursorAction};
 use sprawl_core::broker::event::ShardEffect;
 use sprawl_core::broker::log::{
-    CARRIED_BYTES_MAX, CommitStamp, CommittedOffset, DUE_KEPT, Draft, PublishOptions, Record,
+    AppendOptions, CARRIED_BYTES_MAX, CommitStamp, CommittedOffset, DUE_KEPT, Message,
+    PublishOptions, Record,
 };
-use sprawl_core::broker::request::{Request, Response};
+use sprawl_core::broker::request::{Request, Response, Routed};
 use sprawl_core::broker::status::PartitionStatus;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::topic::ConfigPatch;
-use sprawl_core::ids::{EntryIndex, Epoch, NUMBER_MAX, Offset, PartitionId};
+use sprawl_core::ids::{EntryIndex, Epoch, NUMBER_MAX, Offset, PartitionId, Source};
 use sprawl_core::level::SETTINGS_LEVEL;
 
+use crate::appends::append;
 use crate::cursors::cursor_request;
-use crate::harness::{Disk, Node, draft, published, subscription, topic};
+use crate::harness::{Disk, Node, published, subscription, topic};
+use crate::lanes::generated;
 
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -41,9 +44,9 @@ fn uncached() -> ShardOptions {
 }
 
 fn publish(node: &mut Node, id: &str, bytes: usize, delay: Duration) {
-    let draft = Draft { payload: vec![7; bytes].into(), ..draft(id) };
+    let message = Message::published(id.parse().expect("a valid id"), vec![7; bytes]);
     let options = PublishOptions { delay, ..PublishOptions::default() };
-    node.publish_draft(draft, options);
+    node.publish_message(message, options);
     node.sync();
 }
 
@@ -106,6 +109,64 @@ fn delayed_messages_are_delivered_after_the_log_around_them_is_trimmed() {
         assert_eq!(consume(&mut node), [2]);
         assert_eq!(status(&node).backlogs[0].pending, 0);
     }
+}
+
+#[test]
+fn delayed_messages_of_packs_are_carried_from_the_disk_and_from_the_cache() {
+    for (options, restarts) in [(uncached(), true), (ShardOptions::default(), false)] {
+        let mut node = node_with_size_limit(options);
+        node.subscribe();
+        let delayed = |(serial, delay)| {
+            let mut request = generated(serial, None);
+            request.options.delay = delay;
+            request
+        };
+        let batch = (0..).zip([HOUR, HOUR, 2 * HOUR, 2 * HOUR]).map(delayed).collect();
+        node.request(Request::PublishBatch(batch, Routed::default()));
+        node.sync();
+        assert_eq!(offsets_on_disk(&node), [0, 2], "each delay has one pack");
+        ["a", "b", "c"].iter().for_each(|id| publish(&mut node, id, MIB, Duration::ZERO));
+        advance(&mut node, 2 * SECOND);
+        if restarts {
+            node = node.crash();
+        }
+
+        let PartitionStatus { start, delayed, .. } = status(&node);
+        assert_eq!((start, delayed), (Offset(6), 4), "a cache of {} bytes", options.cache_bytes);
+        assert_eq!(consume(&mut node), [6]);
+        advance(&mut node, HOUR);
+        assert_eq!(consume(&mut node), [0, 1]);
+        advance(&mut node, HOUR);
+        assert_eq!(consume(&mut node), [2, 3]);
+    }
+}
+
+#[test]
+fn delayed_messages_of_an_append_are_carried_whole() {
+    let mut node = node_with_size_limit(uncached());
+    node.subscribe();
+    let key = Some(vec![0xff].into());
+    let headers = vec![("null".to_owned(), None)];
+    let tombstone = Message { key, headers, ..Message::default() };
+    let messages = vec![tombstone, Message { payload: Some("value".into()), ..Message::default() }];
+    let options = vec![AppendOptions { delay: HOUR, ..AppendOptions::default() }; 2];
+    let batch = AppendBatch { options, ..AppendBatch::new(Source(1), messages.clone()) };
+    assert_eq!(append(&mut node, batch), Ok((0, false)));
+    ["a", "b", "c"].iter().for_each(|id| publish(&mut node, id, MIB, Duration::ZERO));
+    advance(&mut node, 2 * SECOND);
+    let mut node = node.crash();
+
+    let PartitionStatus { start, delayed, .. } = status(&node);
+    assert_eq!((start, delayed), (Offset(4), 2));
+    assert_eq!(consume(&mut node), [4]);
+    advance(&mut node, HOUR);
+    let id = node.request(Request::pull(subscription(), 10, Duration::ZERO));
+    node.sync();
+    let Some(Response::Pulled(delivered)) = node.responses.remove(&id) else {
+        panic!("the pull should succeed");
+    };
+    let stored = delivered.iter().filter_map(|one| one.record.message().expect("a valid entry"));
+    assert_eq!(stored.collect::<Vec<_>>(), messages);
 }
 
 #[test]

@@ -20,7 +20,7 @@ use sprawl_core::ids::*;
 use sprawl_core::level::{AGEING_LEVEL, SAFE_DEFAULTS_LEVEL};
 use sprawl_core::time::WallTime;
 
-use crate::harness::{Disk, Node, draft, published, subscription, topic};
+use crate::harness::{Disk, Node, plain_message, published, subscription, topic};
 
 pub(crate) fn options() -> ShardOptions {
     let archive = ArchiveOptions {
@@ -305,11 +305,11 @@ fn partial_segment_uploads_are_staggered() {
     let mut node = Node::start_with(Disk::default(), options());
     for number in 0..90 {
         let topic = format!("quiet-{number}").parse().expect("valid name");
-        let draft = draft("only");
+        let message = plain_message("only");
         node.request(Request::Publish(PublishRequest {
             source: Source(1),
             topic,
-            draft,
+            message,
             options: PublishOptions::default(),
         }));
         node.sync();
@@ -344,14 +344,14 @@ fn small_segments_are_merged() {
 /// Publishes one message per key and value. An empty value is a tombstone.
 fn publish_values(node: &mut Node, values: &[(&str, &'static str)]) {
     for (key, value) in values {
-        let mut draft = draft(&format!("{key}-{}", node.disk.wall));
-        draft.envelope.key = Some((*key).to_owned());
-        draft.payload = (*value).into();
+        let mut message = plain_message(&format!("{key}-{}", node.disk.wall));
+        message.key = Some((*key).to_owned().into());
+        message.payload = Some((*value).into());
         let topic = topic();
         node.request(Request::Publish(PublishRequest {
             source: Source(1),
             topic,
-            draft,
+            message,
             options: PublishOptions::default(),
         }));
         node.sync();

@@ -338,7 +338,7 @@ fn read_u32(bytes: &[u8], at: usize) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use sprawl_core::broker::log::{Body, Draft, Envelope, Header, Timing};
+    use sprawl_core::broker::log::{Body, Header, Message, Timing};
 
     use super::*;
 
@@ -354,10 +354,8 @@ mod tests {
             timing: Timing::default(),
         };
         let id = format!("id-{number}").parse().expect("valid ID");
-        let envelope =
-            Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
         let payload = Bytes::from(vec![number as u8; 9_000]);
-        Record::seal(PARTITION, header, &Body::Message(Draft { envelope, payload }))
+        Record::seal(PARTITION, header, &Body::Message(Message::published(id, payload)))
     }
 
     fn packed() -> (Vec<Record>, Bytes, Segment, u64) {

@@ -79,12 +79,19 @@ impl DataDir {
     /// Fails if the database is damaged beyond repair.
     pub fn plan_salvage(&self) -> Result<Option<Salvage>, OpenError> {
         let identity = fs::read(self.files.path.join(super::IDENTITY_FILE)).unwrap_or_default();
-        match super::format_of(&identity) {
-            Some(Self::FORMAT_MIN..=super::FORMAT) => {
-                Salvage::plan(&self.files.path.join(DATABASE), &self.options)
+        match super::parse(&identity) {
+            Ok((identity, Self::FORMAT_MIN..=super::FORMAT)) => {
+                Salvage::plan(&self.files.path.join(DATABASE), &self.options, identity.stripes)
             }
-            Some(_) | None => Ok(None),
+            Ok(_) | Err(_) => Ok(None),
         }
+    }
+
+    /// Must follow the checks: a directory that fails them keeps its format, for the previous
+    /// version.
+    async fn raise_to_format_min(&self) -> Result<(), OpenError> {
+        let raised = raise_format(&self.files, Self::FORMAT_MIN).await;
+        raised.map_err(|error| OpenError::Failed(error.to_string()))
     }
 }
 
@@ -142,11 +149,20 @@ impl Disk for DataDir {
     }
 
     async fn open(&self) -> Result<RocksStorage, OpenError> {
-        // A directory that fails the check keeps its format, for the previous version.
         let database = CheckedDatabase::check(&self.files.path.join(DATABASE), &self.options)?;
-        let raised = raise_format(&self.files, Self::FORMAT_MIN).await;
-        raised.map_err(|error| OpenError::Failed(error.to_string()))?;
+        self.raise_to_format_min().await?;
         RocksStorage::open_checked(database)
+    }
+
+    async fn open_stripes(
+        &self,
+        recorded: usize,
+        wanted: usize,
+    ) -> Result<Vec<RocksStorage>, OpenError> {
+        let path = self.files.path.join(DATABASE);
+        let databases = CheckedDatabase::check_stripes(&path, &self.options, recorded, wanted)?;
+        self.raise_to_format_min().await?;
+        databases.into_iter().map(RocksStorage::open_checked).collect()
     }
 
     fn page_store(&self) -> Result<Option<Arc<dyn PageStore>>, OpenError> {

@@ -20,7 +20,7 @@ use super::{
     BootHistory, FORMAT, IDENTITY_FILE, Identity, IdentityError, Name, declares_encryption,
     next_boot, parse, render,
 };
-use crate::storage::{Disk, Files};
+use crate::storage::{Disk, Files, OpenError};
 
 /// The highest feature level that each format may hold, starting with format 1.
 const FORMAT_LEVELS: [u32; FORMAT as usize] = [
@@ -77,6 +77,8 @@ pub(crate) struct Directory<D> {
     pub(crate) identity: Identity,
     pub(crate) history: BootHistory,
     format: AtomicU32,
+    /// Locked while the format is raised, which the writer of any stripe may do.
+    raising: tokio::sync::Mutex<()>,
 }
 
 impl<D: Disk> Directory<D> {
@@ -89,11 +91,28 @@ impl<D: Disk> Directory<D> {
     ) -> Result<Self, IdentityError> {
         let (identity, format, history) =
             next_boot(disk.files(), name, fresh, run, disk.keyring().is_some()).await?;
-        Ok(Self { disk, identity, history, format: format.max(D::FORMAT_MIN).into() })
+        let format = format.max(D::FORMAT_MIN).into();
+        Ok(Self { disk, identity, history, format, raising: tokio::sync::Mutex::new(()) })
+    }
+
+    /// Opens the stores of all stripes. New ones are recorded before anything is written to them,
+    /// so that their loss is noticed (rule X9).
+    pub(crate) async fn open_stripes(
+        &mut self,
+        wanted: usize,
+    ) -> Result<Vec<D::Storage>, OpenError> {
+        let stores = self.disk.open_stripes(self.identity.stripes, wanted).await?;
+        assert!(stores.len() >= self.identity.stripes, "every recorded stripe is open");
+        if stores.len() > self.identity.stripes {
+            self.identity.stripes = stores.len();
+            let written = self.write_identity(self.format.load(Ordering::Relaxed), false).await;
+            written.map_err(|error| OpenError::Failed(IdentityError::Io(error).to_string()))?;
+        }
+        Ok(stores)
     }
 
     /// Raises the directory's format number, if necessary, before data of feature level `level` is
-    /// stored. Only the disk writer calls this. `level` is not evaluated once the directory has the
+    /// stored. Only the disk writers call this. `level` is not evaluated once the directory has the
     /// newest format.
     pub(crate) async fn ensure_format(&self, level: impl FnOnce() -> u32) -> io::Result<()> {
         let current = self.format.load(Ordering::Relaxed);
@@ -101,7 +120,11 @@ impl<D: Disk> Directory<D> {
             return Ok(());
         }
         let format = format_of_level(level());
-        if format > current {
+        if format <= current {
+            return Ok(());
+        }
+        let _one_at_a_time = self.raising.lock().await;
+        if format > self.format.load(Ordering::Relaxed) {
             self.write_identity(format, false).await?;
             self.format.store(format, Ordering::Relaxed);
             tracing::info!(

@@ -5,7 +5,8 @@
 //!
 //! The file holds the directory format, the disk id, the boot number, the node's name, and whether
 //! the node shut down cleanly (rule P4e). Then follow 32 bits of the random id of each of the last
-//! 1,000 boots, a line if the directory is encrypted, and a CRC32C of all the preceding text.
+//! 1,000 boots, the number of stripes if there are several (rule X9), a line if the directory is
+//! encrypted, and a CRC32C of all the preceding text.
 //!
 //! # Files
 //!
@@ -21,6 +22,7 @@
 //! - `db/corrupt/`: RocksDB tables that a migration could not read completely; the node never opens
 //!   them
 //! - `db/segments/synced`: the log files' sync marker
+//! - `db/stripes/N/`, `N.synced`, `N.copy`, `N.rebuild`: the same as `db*` for stripe N, from 1 on
 //! - `keys`: the wrapped data keys, oldest first; only if encrypted
 //! - `authentication`: empty; present while the node must not start without an admin token (Z13)
 //! - `contacts`: the cluster's last known addresses; corruption is only a warning
@@ -81,6 +83,8 @@ pub struct Identity {
     /// Whether the previous boot, and every boot since the last registered one, shut down cleanly.
     /// If so, everything that they received is on disk.
     pub clean: bool,
+    /// The number of stripes that may hold data. A start fails if one of them is missing.
+    pub stripes: usize,
 }
 
 /// An error loading the identity of a data directory. The directory is unchanged.
@@ -205,9 +209,10 @@ fn new_identity(name: &str, fresh: u128) -> Identity {
     let name = name.to_owned();
     if is_planted("wiped-keeps-identity") {
         let disk = name.bytes().fold(1, |disk, byte| disk << 8 | u128::from(byte));
-        return Identity { disk: DiskId(disk), boot: Boot(fresh as u64 >> 32), name, clean: false };
+        let boot = Boot(fresh as u64 >> 32);
+        return Identity { disk: DiskId(disk), boot, name, clean: false, stripes: 1 };
     }
-    Identity { disk: DiskId(fresh), boot: Boot(0), name, clean: false }
+    Identity { disk: DiskId(fresh), boot: Boot(0), name, clean: false, stripes: 1 }
 }
 
 /// Writes the fencing file, which prevents further starts from this directory.
@@ -224,13 +229,16 @@ fn render(
     ended: bool,
     is_encrypted: bool,
 ) -> String {
-    let Identity { disk, boot, name, .. } = identity;
+    let Identity { disk, boot, name, stripes, .. } = identity;
     let name = name.escape_default();
     let ended = if ended { "in order" } else { "no" };
     let mut body = format!(
         "format = {format}\ndisk = {disk}\nboot = {boot}\nname = {name}\nended = {ended}\n"
     );
     body += &history::line(history);
+    if *stripes > 1 {
+        body = format!("{body}stripes = {stripes}\n");
+    }
     if is_encrypted {
         body = format!("{body}{ENCRYPTED_LINE}\n");
     }
@@ -265,7 +273,9 @@ fn parse(content: &[u8]) -> Result<(Identity, u32), IdentityError> {
         "no" => false,
         _ => return Err(damaged("'ended' must be 'in order' or 'no'")),
     };
-    Ok((Identity { disk, boot: Boot(boot), name, clean }, format))
+    let stripes = field("stripes").unwrap_or("1");
+    let stripes = stripes.parse().map_err(|_| damaged("'stripes' is not a number"))?;
+    Ok((Identity { disk, boot: Boot(boot), name, clean, stripes }, format))
 }
 
 /// Reverses `escape_default`.
@@ -298,7 +308,13 @@ mod tests {
     use super::*;
 
     fn identity(name: &str) -> Identity {
-        Identity { disk: DiskId(0xabc), boot: Boot(7), name: name.to_owned(), clean: true }
+        Identity {
+            disk: DiskId(0xabc),
+            boot: Boot(7),
+            name: name.to_owned(),
+            clean: true,
+            stripes: 4,
+        }
     }
 
     fn render(identity: &Identity, format: u32, ended: bool, is_encrypted: bool) -> String {

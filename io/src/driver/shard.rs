@@ -1,8 +1,8 @@
 //! The driver loop of one shard.
 //!
 //! Each turn waits for one input, adds those that are already queued, and passes them all to the
-//! [`Shard`] state machine. Only then does it perform the effects, so that a busy shard makes few
-//! large writes and sends few large frames.
+//! [`Shard`] state machine, with the single publishes merged into batches. Only then does it
+//! perform the effects, so that a busy shard makes few large writes and sends few large frames.
 //!
 //! The loop never waits for the result of an effect. Writes go to the node's writer, and reads and
 //! calls run in their own tasks. Each result comes back as a [`Completion`] in a later turn.
@@ -30,6 +30,7 @@ use sprawl_core::broker::log::{Record, WriteBatch};
 use sprawl_core::broker::replication::frame;
 use sprawl_core::broker::replication::message::ReplicaMessage;
 use sprawl_core::broker::request::{AckToken, Request, Response, Settlement};
+use sprawl_core::broker::routing::merge::{Receivers, merge_publishes};
 use sprawl_core::broker::routing::wire;
 use sprawl_core::broker::rpc::{CallFailed, PeerRequest, PeerResponse};
 use sprawl_core::cluster::event::Report;
@@ -88,9 +89,9 @@ pub(crate) enum Completion {
     Task(RequestId, TaskOutcome),
 }
 
-/// A client that is waiting for a response.
+/// The clients that are waiting for the response to a request.
 struct WaitingClient {
-    reply: oneshot::Sender<Response>,
+    receivers: Receivers<oneshot::Sender<Response>>,
     /// The subscription, if the request is a pull.
     pulled_subscription: Option<SubscriptionId>,
 }
@@ -150,7 +151,7 @@ pub(crate) struct ShardLoop<S, C, T, P> {
     clients: Responders<WaitingClient>,
     peer_responders: Responders<Responder>,
     reads: SharedReads,
-    /// The writes of this turn, which become one job for the writer.
+    /// The writes of this turn, which become one job for each stripe.
     stores: Vec<WriteBatch>,
     /// The partitions to erase after those writes.
     erased: Vec<PartitionId>,
@@ -290,8 +291,11 @@ where
             self.on_replica_batch(batch);
         }
 
-        for Call { request, reply } in requests.drain(..) {
-            self.on_request(request, reply);
+        if !requests.is_empty() {
+            let view = self.runner.machine.view().clone();
+            let calls = requests.drain(..).map(|Call { request, reply }| (request, reply));
+            let limits = self.runner.machine.merge_limits();
+            merge_publishes(calls, &view, limits, |request, to| self.on_request(request, to));
         }
 
         while !INPUTS_MAX.is_reached(peers.len())
@@ -305,26 +309,28 @@ where
         }
     }
 
-    fn on_request(&mut self, request: Request, reply: oneshot::Sender<Response>) {
+    fn on_request(&mut self, request: Request, receivers: Receivers<oneshot::Sender<Response>>) {
         let mut pulled_subscription = None;
         if let Request::Pull { subscription, .. } = &request {
             pulled_subscription = Some(subscription.clone());
         }
-        let id = self.clients.insert(WaitingClient { reply, pulled_subscription });
+        let id = self.clients.insert(WaitingClient { receivers, pulled_subscription });
         self.handle(ShardInput::Requested { id, request });
     }
 
     /// Sends a response to a client. If the client has gone, its pulled messages are released.
     fn reply(&mut self, id: RequestId, response: Response) {
-        let WaitingClient { reply, pulled_subscription } = self.clients.take(id);
-        if let Err(Response::Pulled(undelivered)) = reply.send(response)
-            && let Some(subscription) = pulled_subscription
-            && !undelivered.is_empty()
-        {
-            let tokens = undelivered.into_iter().map(|message| message.token).collect();
-            // This loop holds the receiver.
-            let _ = self.outbox.completions.send(Completion::Undelivered(subscription, tokens));
-        }
+        let WaitingClient { receivers, mut pulled_subscription } = self.clients.take(id);
+        receivers.respond(response, |reply, response| {
+            if let Err(Response::Pulled(undelivered)) = reply.send(response)
+                && let Some(subscription) = pulled_subscription.take()
+                && !undelivered.is_empty()
+            {
+                let tokens = undelivered.into_iter().map(|message| message.token).collect();
+                // This loop holds the receiver.
+                let _ = self.outbox.completions.send(Completion::Undelivered(subscription, tokens));
+            }
+        });
     }
 
     fn handle(&mut self, input: ShardInput) {
@@ -347,7 +353,7 @@ where
                 let (discarded_reply, _) = oneshot::channel();
                 self.on_request(
                     Request::Settle { subscription, tokens, settlement: Settlement::Release },
-                    discarded_reply,
+                    Receivers::One(discarded_reply),
                 );
             }
             Completion::Task(id, outcome) => self.handle(ShardInput::TaskDone { id, outcome }),
@@ -450,11 +456,16 @@ where
 
     /// Submits the buffered writes to the writer, followed by the buffered erases.
     async fn flush(&mut self) {
-        if !self.stores.is_empty() {
-            self.store().await;
+        let level = self.runner.machine.feature_level();
+        while let Some((stripe, stores)) =
+            self.writer.placement.take_group(&mut self.stores, level, |store| store.partition)
+        {
+            self.store(stripe, stores).await;
         }
-        if !self.erased.is_empty() {
-            self.erase().await;
+        while let Some((stripe, erased)) =
+            self.writer.placement.take_group(&mut self.erased, level, |partition| *partition)
+        {
+            self.writer.submit(stripe, Job::erases(erased)).await;
         }
     }
 
@@ -479,8 +490,7 @@ where
         }
     }
 
-    async fn store(&mut self) {
-        let mut stores = std::mem::take(&mut self.stores);
+    async fn store(&mut self, stripe: usize, mut stores: Vec<WriteBatch>) {
         stores.iter_mut().for_each(|store| self.storage.prepare(store));
         // The map keeps the last number of each partition. Its writes become durable in order, so
         // that number stands for the earlier ones too.
@@ -492,11 +502,7 @@ where
             let _ = completions.send(Completion::Stored(numbers.into_iter().collect()));
         });
         // The writer stops only after a disk failure. Nothing is acknowledged then.
-        self.writer.submit(Job::stores(stores, done)).await;
-    }
-
-    async fn erase(&mut self) {
-        self.writer.submit(Job::erases(std::mem::take(&mut self.erased))).await;
+        self.writer.submit(stripe, Job::stores(stores, done)).await;
     }
 
     /// Sends a request to another node.

@@ -111,6 +111,16 @@ impl<D: Disk> Disk for EncryptedDisk<D> {
         Ok(EncryptedStorage::new(self.disk.open().await?, self.keyring.clone()))
     }
 
+    async fn open_stripes(
+        &self,
+        recorded: usize,
+        wanted: usize,
+    ) -> Result<Vec<Self::Storage>, OpenError> {
+        let stores = self.disk.open_stripes(recorded, wanted).await?;
+        let encrypted = |store| EncryptedStorage::new(store, self.keyring.clone());
+        Ok(stores.into_iter().map(encrypted).collect())
+    }
+
     fn keyring(&self) -> Option<&Keyring> {
         self.keyring.as_ref().or_else(|| self.disk.keyring())
     }

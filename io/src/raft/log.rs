@@ -1,4 +1,4 @@
-//! Stores the Raft log and vote on disk, through the node's shared writer.
+//! Stores the Raft log and vote on disk, through the writer of the first stripe.
 //!
 //! The unpurged log is short (see `type_config`), so it is also kept in memory and read from there.
 //! The writer processes jobs in order, which gives the write ordering that Raft requires.
@@ -57,7 +57,7 @@ impl MetadataWriter {
         done: impl FnOnce() + Send + 'static,
     ) -> io::Result<()> {
         let job = Job::metadata(metadata, Box::new(done));
-        if self.0.submit(job).await { Ok(()) } else { Err(writer_stopped()) }
+        if self.0.submit(0, job).await { Ok(()) } else { Err(writer_stopped()) }
     }
 
     /// Submits writes, and waits until they are durable.

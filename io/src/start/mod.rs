@@ -30,7 +30,7 @@ use sprawl_core::ids::{Boot, ClusterId, DiskId, PartitionId, SHARDS_MAX, ShardId
 use sprawl_core::tasks::PageStore;
 use sprawl_core::time::{Now, WallTime};
 use sprawl_core::zoo::is_planted;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 use crate::archive::{Archive, ArchiveClient, MetadataUploader};
 use crate::call::{ExitReason, ShardSenders};
@@ -55,11 +55,12 @@ use crate::raft::{
 };
 use crate::scrubber::Scrubber;
 use crate::spawn::{spawn, spawn_task};
+use crate::storage::stripes::{Stripes, stripes_for};
 use crate::storage::{Disk, OpenError, ReadError, Storage};
 use crate::sync::watch::{WatchReceiver, WatchSender};
 use crate::trace::NodeObserver;
 use crate::transport::Transport;
-use crate::writer::{Writer, WriterHandle};
+use crate::writer::{WriterHandle, spawn_writers};
 use crate::{contacts, peer};
 use channels::{ShardChannels, task_answers};
 pub use cluster::Cluster;
@@ -147,8 +148,10 @@ where
     }
     let origin = clock.now();
     let (fresh, cluster) = identities(&options.entropy);
-    let directory = Arc::new(Directory::open(disk, &options.name, fresh, run_id(&options)).await?);
-    let storage = directory.disk.open().await?;
+    let mut directory = Directory::open(disk, &options.name, fresh, run_id(&options)).await?;
+    let stores = directory.open_stripes(stripes_for(options.shards)).await?;
+    let storage = Stripes::new(stores, options.shards).await?;
+    let directory = Arc::new(directory);
     let stored = StoredState::load(&storage).await?;
     let applied = stored.applied()?;
     let view = applied.view.clone();
@@ -159,10 +162,7 @@ where
     check_seeds(&options.cluster.lost_seeds, known)?;
 
     let stop = WatchSender::new(None);
-    let (writer, syncer, to_writer) = Writer::new(storage.clone(), directory.clone(), &stop);
-    let (finished, database_closed) = oneshot::channel();
-    spawn("sprawl-syncer".to_owned(), &stop, syncer.run())?;
-    spawn("sprawl-writer".to_owned(), &stop, writer.run(finished))?;
+    let (to_writer, database_closed) = spawn_writers(&storage, &directory, &stop)?;
     let own_registration = registration(&directory.identity, &options);
     let peers = peer_options(&own_registration, directory.history.clone(), known, &options);
     let (network, mut inbound) = Peers::start(sockets, peers);

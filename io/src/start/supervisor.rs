@@ -58,8 +58,10 @@ impl<D: Disk, F: FnOnce()> Supervisor<D, F> {
             biased;
             _ = stopped.wait_for(Option::is_some) => {}
             _ = shutdown_requests.recv() => {
-                // First sync and acknowledge everything already submitted to the writer.
-                flush(&self.writer).await;
+                // First sync and acknowledge everything already submitted to the writers.
+                for stripe in 0..self.writer.stripes() {
+                    flush(&self.writer, stripe).await;
+                }
                 self.stop.set_if(Option::is_none, Some(ExitReason::Shutdown));
             }
             refusal = fenced.wait_for(Option::is_some) => {
@@ -75,7 +77,7 @@ impl<D: Disk, F: FnOnce()> Supervisor<D, F> {
         let _ = gossip_stopped.await;
         (self.close_network)();
         drop(self.writer);
-        // The writer drops the sender after closing the database.
+        // The last writer drops the sender after closing its stripe.
         let _ = closed.await;
         if let Some(why) = self.fence.subscribe().get() {
             crate::data_dir::fence(self.directory.disk.files(), &why).await;
@@ -92,14 +94,14 @@ impl<D: Disk, F: FnOnce()> Supervisor<D, F> {
     }
 }
 
-/// Waits until everything already submitted to the writer is durable, or the disk has failed.
-async fn flush(writer: &WriterHandle) {
+/// Waits until everything already submitted to a stripe is durable, or the disk has failed.
+async fn flush(writer: &WriterHandle, stripe: usize) {
     let (sender, receiver) = oneshot::channel();
     let done = Box::new(move || {
         // The receiver is awaited below.
         let _ = sender.send(());
     });
-    if writer.submit(Job::stores(Vec::new(), done)).await {
+    if writer.submit(stripe, Job::stores(Vec::new(), done)).await {
         // An error means that the disk failed, which `ended` reports.
         let _ = receiver.await;
     }

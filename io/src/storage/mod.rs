@@ -25,6 +25,7 @@ pub mod rocks;
 #[cfg(not(madsim))]
 pub(crate) mod sample;
 pub mod segments;
+pub(crate) mod stripes;
 
 /// A set of writes that becomes durable atomically.
 #[derive(Clone, Debug, Default)]
@@ -199,7 +200,7 @@ pub trait Storage: Clone + Send + Sync + 'static {
     }
 
     /// Does a part of the work of [`write`](Self::write) in advance. All shards call it at once, so
-    /// that the one writer has less to do.
+    /// that the writer has less to do.
     fn prepare(&self, _store: &mut WriteBatch) {}
 
     /// Writes a batch, which may be lost until it is synced. Called by one task at a time, possibly
@@ -394,12 +395,27 @@ pub trait Disk: Send + Sync + 'static {
     /// Returns the small files.
     fn files(&self) -> &Self::Files;
 
-    /// Opens the database, or creates an empty one.
+    /// Opens the database, or creates an empty one. Of several stripes, this is the first, which
+    /// has the metadata but only some of the partitions.
     ///
     /// # Errors
     ///
     /// A one-line [`OpenError`]. A failed open destroys no data.
     fn open(&self) -> impl Future<Output = Result<Self::Storage, OpenError>> + Send;
+
+    /// Opens the stores of all stripes that exist, and adds empty ones up to `wanted` if the disk
+    /// can afford them (rule X9). Each store reports the [`Usage`] of all.
+    ///
+    /// # Errors
+    ///
+    /// As [`open`](Disk::open). Also fails if one of the first `recorded` stripes is missing.
+    fn open_stripes(
+        &self,
+        _recorded: usize,
+        _wanted: usize,
+    ) -> impl Future<Output = Result<Vec<Self::Storage>, OpenError>> + Send {
+        async { self.open().await.map(|storage| vec![storage]) }
+    }
 
     /// Returns the keys under which the database is encrypted, if it is.
     fn keyring(&self) -> Option<&Keyring> {

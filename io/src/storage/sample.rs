@@ -1,6 +1,6 @@
 //! A stored log of atomic batches, for the tests of its readers.
 
-use sprawl_core::broker::log::{BatchPosition, Body, ExtendedMessage, Header, Record, WriteBatch};
+use sprawl_core::broker::log::{BatchPosition, Header, Message, Record, WriteBatch};
 use sprawl_core::ids::{EntryIndex, Epoch, Offset, PartitionId};
 use sprawl_core::time::WallTime;
 
@@ -18,8 +18,7 @@ pub(crate) async fn batches(
             0 => BatchPosition::Last(None),
             _ => BatchPosition::Continued,
         };
-        let message =
-            ExtendedMessage { payload: Some(vec![0; 200_000].into()), ..Default::default() };
+        let message = Message { payload: Some(vec![0; 200_000].into()), ..Default::default() };
         let offset = Offset(index - 1);
         let header = Header {
             epoch: Epoch(1),
@@ -29,7 +28,7 @@ pub(crate) async fn batches(
             is_message: true,
             timing: Default::default(),
         };
-        Record::seal(PARTITION, header, &Body::Extended(message, position))
+        Record::seal_message(PARTITION, header, &message, &position)
     };
     let folder = tempfile::tempdir().expect("create temp dir");
     let storage = RocksStorage::open(&folder.path().join("db"), &RocksOptions::default());

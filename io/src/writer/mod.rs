@@ -1,6 +1,7 @@
-//! Group commit: one writer for all shards and the metadata log, followed by one syncer.
+//! Group commit: one writer for each stripe, followed by one syncer. A small node has one stripe
+//! for all shards and the metadata log (rule X9).
 //!
-//! A sync is slow however little it covers, so all writes of a node share their syncs:
+//! A sync is slow however little it covers, so all writes of a stripe share their syncs:
 //!
 //! 1. A loop submits a [`Job`]: a batch, and a callback for the moment when it is durable.
 //! 2. The [`Writer`] merges the jobs that have queued up, and writes them as one batch.
@@ -13,7 +14,8 @@
 //! # Guarantees
 //!
 //! - A callback runs only after a sync that began after its batch was written.
-//! - Callbacks run in the order in which their batches were written.
+//! - The callbacks of a stripe run in the order in which their batches were written.
+//! - No stripe is written ahead of earlier metadata ([`metadata_order`]), except to free space.
 //! - A batch that fails for lack of space is kept and retried, so an entry that was assigned an
 //!   index is never dropped. Jobs that free space or change the metadata may overtake it
 //!   ([`queue`]), and the storage reclaims deleted data.
@@ -21,7 +23,9 @@
 //!   dropped the writes, and would then report success for data that is not on the disk (rule X1).
 
 mod disk_wait;
+mod metadata_order;
 mod queue;
+mod room;
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -38,12 +42,16 @@ use tokio::time::Instant;
 use crate::call::ExitReason;
 use crate::data_dir::Directory;
 use crate::reclaim::Reclaimer;
+use crate::spawn::spawn;
+use crate::storage::stripes::{Placement, STRIPES_LEVEL, Stripes};
 use crate::storage::{Batch, CommitError, Disk, Reclaim, Storage, Usage};
 use crate::sync::watch::{WatchReceiver, WatchSender};
 pub(crate) use disk_wait::DiskWait;
 use disk_wait::Waiter;
+use metadata_order::{EarlierMetadata, MetadataOrder};
 pub(crate) use queue::Job;
 use queue::{Callbacks, Queue};
+use room::Room;
 
 /// Maximum number of batches that are written but not synced.
 const UNSYNCED_BATCHES_MAX: usize = 4;
@@ -91,35 +99,89 @@ enum DiskFailure {
     Sync(String),
     #[error("no space left on disk to sync")]
     NoSpaceToSync,
+    /// The part of the node that has failed has reported it.
+    #[error("the node has failed")]
+    Elsewhere,
+}
+
+/// Spawns a writer and a syncer for each stripe. They report a disk failure through `stop`.
+///
+/// The returned receiver resolves once all writers have stopped, and have closed their stripes.
+pub(crate) fn spawn_writers<D: Disk>(
+    storage: &Stripes<D::Storage>,
+    directory: &Arc<Directory<D>>,
+    stop: &WatchSender<Option<ExitReason>>,
+) -> std::io::Result<(WriterHandle, oneshot::Receiver<()>)> {
+    let room = Room::new(storage.count());
+    let mut handle = WriterHandle {
+        inlets: Vec::new(),
+        metadata: MetadataOrder::new(),
+        placement: storage.placement(),
+        room: room.subscribe(),
+        reclaimer: Reclaimer::start(storage.clone(), stop.subscribe()),
+        disk_wait: DiskWait::new(storage.count()),
+    };
+    let (finished, closed) = oneshot::channel();
+    let finished = Arc::new(finished);
+    for stripe in 0..storage.count() {
+        let storage = storage.writing_to(stripe);
+        let (writer, syncer, inlet) =
+            Writer::new(storage, directory.clone(), &handle, room.clone(), stop);
+        handle.inlets.push(inlet);
+        let suffix = if stripe == 0 { String::new() } else { format!("-{stripe}") };
+        spawn(format!("sprawl-syncer{suffix}"), stop, syncer.run())?;
+        spawn(format!("sprawl-writer{suffix}"), stop, writer.run(finished.clone()))?;
+    }
+    Ok((handle, closed))
 }
 
 /// The loops' handle for submitting jobs and watching disk space.
 #[derive(Clone)]
 pub(crate) struct WriterHandle {
-    jobs: mpsc::Sender<Job>,
-    /// Notified when an awaited job is submitted.
-    awaited: Arc<Notify>,
+    /// One for each stripe.
+    inlets: Vec<Inlet>,
+    metadata: MetadataOrder,
+    pub(crate) placement: Arc<Placement>,
     pub(crate) room: WatchReceiver<SpaceStatus>,
     pub(crate) reclaimer: Reclaimer,
     pub(crate) disk_wait: DiskWait,
 }
 
+/// The way into the writer of one stripe.
+#[derive(Clone)]
+struct Inlet {
+    jobs: mpsc::Sender<Job>,
+    /// Notified when an awaited job is submitted.
+    awaited: Arc<Notify>,
+}
+
 impl WriterHandle {
-    /// Submits a job. Jobs are written in order. Returns `false` if the writer has stopped, which
-    /// happens only after a disk failure.
-    pub(crate) async fn submit(&self, job: Job) -> bool {
+    pub(crate) fn stripes(&self) -> usize {
+        self.inlets.len()
+    }
+
+    /// Submits a job. The jobs of a stripe are written in order. Returns `false` if its writer has
+    /// stopped, which happens only after a failure.
+    pub(crate) async fn submit(&self, stripe: usize, mut job: Job) -> bool {
+        let inlet = &self.inlets[stripe];
         let is_awaited = job.is_awaited();
-        let is_accepted = self.jobs.send(job).await.is_ok();
-        if is_awaited {
-            self.awaited.notify_one();
+        // With its slot reserved, a job that is counted cannot be cancelled.
+        let Ok(slot) = inlet.jobs.reserve().await else { return false };
+        if job.is_metadata() {
+            self.metadata.on_submit(&mut job);
         }
-        is_accepted
+        slot.send(job);
+        if is_awaited {
+            inlet.awaited.notify_one();
+        }
+        true
     }
 }
 
-/// Writes batches to storage, and passes their callbacks to the syncer.
-pub(crate) struct Writer<D: Disk> {
-    storage: D::Storage,
+/// Writes batches to one stripe, and passes their callbacks to the syncer.
+struct Writer<D: Disk> {
+    storage: Stripes<D::Storage>,
+    metadata: MetadataOrder,
     directory: Arc<Directory<D>>,
     jobs: mpsc::Receiver<Job>,
     awaited: Arc<Notify>,
@@ -133,7 +195,7 @@ pub(crate) struct Writer<D: Disk> {
     unsynced: Arc<AtomicUsize>,
     /// Resolves when the syncer stops, with an error if a sync failed.
     syncer_ended: oneshot::Receiver<()>,
-    room: WatchSender<SpaceStatus>,
+    room: Room,
     stop: WatchSender<Option<ExitReason>>,
     is_full: bool,
     /// The capacity at the last check that found the disk free, or that first found it full.
@@ -148,7 +210,7 @@ pub(crate) struct Writer<D: Disk> {
 }
 
 /// Syncs written batches, and then runs their callbacks.
-pub(crate) struct Syncer<S> {
+struct Syncer<S> {
     storage: S,
     written: mpsc::Receiver<Callbacks>,
     unsynced: Arc<AtomicUsize>,
@@ -159,7 +221,7 @@ pub(crate) struct Syncer<S> {
 
 impl<S: Storage> Syncer<S> {
     /// Syncs until the writer stops or the disk fails.
-    pub(crate) async fn run(mut self) {
+    async fn run(mut self) {
         let mut batches = Vec::new();
         // The batches are taken before the sync begins. One that is written during the sync may
         // not be covered by it, and waits for the next.
@@ -195,21 +257,29 @@ fn fail(stop: &WatchSender<Option<ExitReason>>, failure: DiskFailure) {
     stop.set(Some(ExitReason::DiskFailed(reason)));
 }
 
+/// Whether the node is stopping because of a failure.
+fn is_failure(reason: &Option<ExitReason>) -> bool {
+    match reason {
+        Some(ExitReason::Halted(_) | ExitReason::DiskFailed(_)) => true,
+        Some(ExitReason::Shutdown) | None => false,
+    }
+}
+
 impl<D: Disk> Writer<D> {
-    /// Creates a writer, its syncer and a handle. Both report a disk failure through `stop`.
-    pub(crate) fn new(
-        storage: D::Storage,
+    /// Creates the writer of the stripe to which `storage` writes, with its syncer and its inlet.
+    fn new(
+        storage: Stripes<D::Storage>,
         directory: Arc<Directory<D>>,
+        handle: &WriterHandle,
+        room: Room,
         stop: &WatchSender<Option<ExitReason>>,
-    ) -> (Self, Syncer<D::Storage>, WriterHandle) {
+    ) -> (Self, Syncer<Stripes<D::Storage>>, Inlet) {
         let (jobs, received) = mpsc::channel(QUEUE_JOBS_MAX.get());
         let (written, to_sync) = mpsc::channel(UNSYNCED_BATCHES_MAX);
         let (ended, syncer_ended) = oneshot::channel();
-        let room = WatchSender::new(SpaceStatus::default());
-        let followed = room.subscribe();
         let next_usage_check = Instant::now();
         let unsynced = Arc::new(AtomicUsize::new(0));
-        let disk_wait = DiskWait::default();
+        let disk_wait = handle.disk_wait.of_stripe(storage.own_stripe());
         let syncer = Syncer {
             disk_wait: disk_wait.clone(),
             storage: storage.clone(),
@@ -218,17 +288,11 @@ impl<D: Disk> Writer<D> {
             ended,
             stop: stop.clone(),
         };
-        let reclaimer = Reclaimer::start(storage.clone(), stop.subscribe());
         let awaited = Arc::new(Notify::new());
-        let handle = WriterHandle {
-            jobs,
-            awaited: awaited.clone(),
-            room: followed,
-            reclaimer: reclaimer.clone(),
-            disk_wait: disk_wait.clone(),
-        };
+        let inlet = Inlet { jobs, awaited: awaited.clone() };
         let writer = Self {
             storage,
+            metadata: handle.metadata.clone(),
             directory,
             jobs: received,
             awaited,
@@ -244,15 +308,15 @@ impl<D: Disk> Writer<D> {
             is_full: false,
             capacity: u64::MAX,
             next_usage_check,
-            reclaimer,
+            reclaimer: handle.reclaimer.clone(),
             reclaim_at: next_usage_check,
             disk_wait,
         };
-        (writer, syncer, handle)
+        (writer, syncer, inlet)
     }
 
     /// Writes until all handles are dropped or the disk fails. Drops `finished` on exit.
-    pub(crate) async fn run(mut self, finished: oneshot::Sender<()>) {
+    async fn run(mut self, finished: Arc<oneshot::Sender<()>>) {
         match self.write_all().await {
             Ok(()) => {
                 // Closing the channel lets the syncer finish its batches and stop.
@@ -261,6 +325,7 @@ impl<D: Disk> Writer<D> {
                     self.storage.close().await;
                 }
             }
+            Err(DiskFailure::Elsewhere) => {}
             Err(reason) => fail(&self.stop, reason),
         }
         // The directory stays locked until its last handle is dropped.
@@ -328,10 +393,7 @@ impl<D: Disk> Writer<D> {
     /// Whether the node is stopping because of a failure. Jobs that wait for space are then
     /// abandoned; they were never acknowledged.
     fn is_halted(&self) -> bool {
-        match self.stop.subscribe().get() {
-            Some(ExitReason::Halted(_) | ExitReason::DiskFailed(_)) => true,
-            Some(ExitReason::Shutdown) | None => false,
-        }
+        is_failure(&self.stop.subscribe().get())
     }
 
     /// Delays the jobs in `fresh`, which no caller awaits, so that later jobs can join their batch.
@@ -365,7 +427,20 @@ impl<D: Disk> Writer<D> {
         if is_planted("no-sync") {
             job.done.drain(..).for_each(|callback| callback());
         }
-        match self.store(&job.batch).await {
+        // In stripe 0, the queue keeps this order.
+        let earlier = match self.storage.own_stripe() {
+            0 => EarlierMetadata::Durable,
+            _ => self.metadata.wait(&self.stop).await,
+        };
+        let result = match earlier {
+            EarlierMetadata::Abandoned => return Err(DiskFailure::Elsewhere),
+            EarlierMetadata::Blocked if !job.may_overtake_metadata() => Err(CommitError::NoSpace),
+            EarlierMetadata::Blocked | EarlierMetadata::Durable => self.store(&job.batch).await,
+        };
+        if job.is_metadata() {
+            self.metadata.set_blocked(matches!(result, Err(CommitError::NoSpace)));
+        }
+        match result {
             Ok(()) => {
                 let is_freed = self.is_full && job.frees_space();
                 self.unchecked_bytes = self.unchecked_bytes.saturating_sub(job.bytes as u64);
@@ -411,7 +486,10 @@ impl<D: Disk> Writer<D> {
 
     /// Writes a batch, after raising the directory format if the batch needs a newer one.
     async fn store(&mut self, batch: &Batch) -> Result<(), CommitError> {
-        match self.directory.ensure_format(|| batch.level()).await {
+        // An older release would not look into the further stripes (rule U2).
+        let is_striped = self.storage.own_stripe() > 0 && !batch.stores.is_empty();
+        let level = || if is_striped { batch.level().max(STRIPES_LEVEL) } else { batch.level() };
+        match self.directory.ensure_format(level).await {
             Ok(()) => self.storage.write(batch).await,
             Err(error) if error.kind() == ErrorKind::StorageFull => Err(CommitError::NoSpace),
             Err(error) => {
@@ -453,7 +531,8 @@ impl<D: Disk> Writer<D> {
 
         // Checks become more frequent as the disk fills, so that writes barely pass the threshold.
         let headroom = (capacity / 100 * FULL_PERCENT).saturating_sub(used);
-        self.unchecked_bytes = UNCHECKED_BYTES_MIN.get().max(headroom / 2);
+        let share = headroom / self.storage.count() as u64;
+        self.unchecked_bytes = UNCHECKED_BYTES_MIN.get().max(share / 2);
 
         let is_blocked = self.retry_at.is_some();
         self.set_room(SpaceStatus {
@@ -462,20 +541,16 @@ impl<D: Disk> Writer<D> {
             is_nearly_full: headroom < NEARLY_FULL_BYTES.min(capacity / 10),
         });
 
-        if now >= self.reclaim_at && (is_full || self.storage.holds_deleted()) {
+        // A pass covers all stripes, so one writer asks for it.
+        let is_due = self.storage.own_stripe() == 0 && now >= self.reclaim_at;
+        if is_due && (is_full || self.storage.holds_deleted()) {
             self.reclaimer.request(if is_full { Reclaim::Deleted } else { Reclaim::Much });
             self.reclaim_at = now + RECLAIM_INTERVAL;
         }
     }
 
     fn set_room(&mut self, room: SpaceStatus) {
-        self.room.set(room);
-        let is_full = room.space == DiskSpace::Full;
-        if std::mem::replace(&mut self.is_full, is_full) != is_full {
-            match room.space {
-                DiskSpace::Full => tracing::error!("disk is full; rejecting publishes"),
-                DiskSpace::Free => tracing::info!("disk has free space again; accepting publishes"),
-            }
-        }
+        self.room.set(self.storage.own_stripe(), room);
+        self.is_full = room.space == DiskSpace::Full;
     }
 }

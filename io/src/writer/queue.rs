@@ -79,6 +79,15 @@ impl Job {
             || self.batch.stores.iter().any(|store| store.cut.is_some())
     }
 
+    pub(super) fn is_metadata(&self) -> bool {
+        self.kind == JobKind::Metadata
+    }
+
+    /// Whether the job may be written before a metadata job that waits for space.
+    pub(super) fn may_overtake_metadata(&self) -> bool {
+        matches!(self.kind, JobKind::Erases | JobKind::Replaces)
+    }
+
     /// Creates a job that writes to the metadata log.
     pub(crate) fn metadata(metadata: Vec<MetadataWrite>, done: OnDurable) -> Self {
         Self::new(JobKind::Metadata, Batch { metadata, ..Batch::default() }, vec![done])

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use bytes::Buf as _;
-use sprawl_core::broker::log::{Body, Draft, Envelope, Header, Record, Timing, WriteBatch};
+use sprawl_core::broker::log::{Body, Header, Message, Record, Timing, WriteBatch};
 use sprawl_core::ids::{EntryIndex, Epoch, Offset, PartitionId};
 use sprawl_core::time::WallTime;
 use sprawl_io::data_dir;
@@ -30,12 +30,10 @@ const POSITIONS: usize = 24;
 
 pub(crate) fn message(partition: PartitionId, number: u64) -> Record {
     let id = format!("{partition}-{number}").parse().expect("valid ID");
-    let envelope =
-        Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
     // Incompressible, so that file sizes match the data written.
     let noise = (0..32).map(|word| (number * 31 + word).wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let payload: Vec<u8> = noise.flat_map(u64::to_le_bytes).collect();
-    let body = Body::Message(Draft { envelope, payload: payload.into() });
+    let body = Body::Message(Message::published(id, payload));
     let index = EntryIndex(number + 1);
     let offset = Offset(number);
     let timing = Timing::default();

@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use sprawl_core::broker::log::{
-    Body, Checkpoint, Draft, Envelope, Header, Record, Timing, WriteBatch,
-};
+use sprawl_core::broker::log::{Body, Checkpoint, Header, Message, Record, Timing, WriteBatch};
 use sprawl_core::ids::{EntryIndex, Epoch, Offset, PartitionId};
 use sprawl_core::time::WallTime;
 use sprawl_io::data_dir::DataDir;
@@ -49,8 +47,6 @@ impl TestLog {
 
     pub(crate) fn entry_with(self, index: u64, payload: Bytes) -> Record {
         let id = index.to_string().parse().expect("valid ID");
-        let envelope =
-            Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
         let header = Header {
             epoch: Epoch(1),
             index: EntryIndex(index),
@@ -59,7 +55,7 @@ impl TestLog {
             is_message: true,
             timing: Timing::default(),
         };
-        Record::seal(self.partition, header, &Body::Message(Draft { envelope, payload }))
+        Record::seal(self.partition, header, &Body::Message(Message::published(id, payload)))
     }
 
     /// A write of consecutive entries.

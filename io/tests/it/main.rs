@@ -13,4 +13,5 @@ mod objects;
 mod peer;
 mod seed_names;
 mod segments;
+mod stripes;
 mod trims;

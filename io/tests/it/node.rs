@@ -4,14 +4,14 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use bytes::Bytes;
 use sprawl_core::broker::ShardOptions;
-use sprawl_core::broker::log::{Body, Draft, Envelope, PublishOptions, PublishRequest};
+use sprawl_core::broker::log::{Message, PublishOptions, PublishRequest};
 use sprawl_core::broker::request::{FetchFrom, Request, Response};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, Source};
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_io::call::ExitReason;
-use sprawl_io::data_dir::{DataDir, DirError, Name};
+use sprawl_io::data_dir::{DataDir, DirError, IDENTITY_FILE, Name, format_of, format_of_level};
 use sprawl_io::encryption::EncryptedDisk;
 use sprawl_io::handle::NodeHandle;
 use sprawl_io::peer::tcp::TcpSockets;
@@ -35,31 +35,28 @@ fn options(shards: u16) -> Options {
 }
 
 async fn node(path: &Path, shards: u16) -> Result<NodeHandle, StartError> {
+    node_with(path, options(shards)).await
+}
+
+async fn node_with(path: &Path, options: Options) -> Result<NodeHandle, StartError> {
     let dir = DataDir::open(path, RocksOptions::default()).expect("directory is not locked");
     let sockets = TcpSockets::bind(SocketAddr::from(([127, 0, 0, 1], 0))).await;
     let sockets = sockets.expect("bind");
-    start_here(EncryptedDisk::plain(dir), sockets, options(shards)).await
+    start_here(EncryptedDisk::plain(dir), sockets, options).await
 }
 
-fn draft(id: &str) -> Draft {
-    let envelope = Envelope {
-        id: id.parse().expect("valid ID"),
-        key: None,
-        sequence: None,
-        content_type: None,
-        headers: Vec::new(),
-    };
-    Draft { envelope, payload: Bytes::from(format!("payload of {id}")) }
+fn message(id: &str) -> Message {
+    Message::published(id.parse().expect("valid ID"), format!("payload of {id}"))
 }
 
 async fn publish(node: &NodeHandle, id: &str) -> (u64, bool) {
-    publish_to(node, "orders", draft(id)).await
+    publish_to(node, "orders", message(id)).await
 }
 
-async fn publish_to(node: &NodeHandle, topic: &str, draft: Draft) -> (u64, bool) {
+async fn publish_to(node: &NodeHandle, topic: &str, message: Message) -> (u64, bool) {
     let topic = topic.parse().expect("valid topic name");
     let submission =
-        PublishRequest { source: Source(1), topic, draft, options: PublishOptions::default() };
+        PublishRequest { source: Source(1), topic, message, options: PublishOptions::default() };
     match node.request(Request::Publish(submission)).await {
         Response::Published { offset, duplicate, .. } => (offset.0, duplicate),
         other => panic!("{other:?}"),
@@ -83,8 +80,8 @@ async fn ids(node: &NodeHandle) -> Vec<String> {
     match fetch(node, "orders").await {
         Response::Fetched { records, .. } => records
             .iter()
-            .map(|record| match record.body() {
-                Ok(Body::Message(draft)) => draft.envelope.id.to_string(),
+            .map(|record| match record.message() {
+                Ok(Some(Message { id: Some(id), .. })) => id.to_string(),
                 other => panic!("{other:?}"),
             })
             .collect(),
@@ -140,7 +137,7 @@ async fn corrupt_partition_is_rejected_and_others_are_served() {
     let first = node(dir.path(), 2).await.expect("node starts");
     for number in 0..200 {
         for topic in ["first", "orders"] {
-            let message = draft(&format!("{topic}-{number}"));
+            let message = message(&format!("{topic}-{number}"));
             assert_eq!(publish_to(&first, topic, message).await, (number, false));
         }
     }
@@ -159,4 +156,89 @@ async fn corrupt_partition_is_rejected_and_others_are_served() {
     }
     assert_eq!(publish(&restarted, "new").await, (200, false));
     assert_eq!(restarted.shutdown().await, ExitReason::Shutdown);
+}
+
+/// The folder of the further stripes, and enough topics that some of them are placed there.
+const STRIPES: &str = "db/stripes";
+const TOPICS: usize = 16;
+
+/// Starts a node, checks that each topic's log continues at `offset`, and shuts the node down.
+async fn continue_topics(path: &Path, options: Options, offset: u64) {
+    let node = node_with(path, options).await.expect("node starts");
+    let recovered = async {
+        loop {
+            let all = node.describe().await.expect("the shards respond");
+            let partitions: Vec<_> = all.iter().flat_map(|shard| &shard.partitions).collect();
+            if partitions.len() >= TOPICS && partitions.iter().all(|one| one.serving) {
+                return;
+            }
+            tokio::task::yield_now().await;
+        }
+    };
+    if offset > 0 {
+        tokio::time::timeout(Duration::from_secs(60), recovered).await.expect("the topics serve");
+    }
+    for number in 0..TOPICS {
+        let topic = format!("striped{number}");
+        let message = message(&format!("{topic}-{offset}"));
+        assert_eq!(publish_to(&node, &topic, message).await, (offset, false), "{topic}");
+    }
+    assert_eq!(node.shutdown().await, ExitReason::Shutdown);
+}
+
+#[tokio::test]
+async fn striped_partitions_survive_restarts_with_any_shard_count() {
+    let dir = folder::empty();
+    for (offset, shards) in (0..).zip([8, 1, 5, 12]) {
+        continue_topics(dir.path(), options(shards), offset).await;
+    }
+    assert!(folder::find(&dir.path().join(STRIPES), b"payload of striped").is_some());
+}
+
+#[tokio::test]
+async fn partitions_of_an_older_feature_level_stay_in_the_first_stripe() {
+    let dir = folder::empty();
+    let mut old = options(8);
+    old.cluster.level = OLDEST_LEVEL;
+    continue_topics(dir.path(), old, 0).await;
+    let identity = std::fs::read(dir.path().join(IDENTITY_FILE)).expect("read the identity");
+    assert_eq!(format_of(&identity), Some(format_of_level(OLDEST_LEVEL)));
+
+    continue_topics(dir.path(), options(8), 1).await;
+    assert_eq!(folder::find(&dir.path().join(STRIPES), b"payload of striped"), None);
+}
+
+#[tokio::test]
+async fn lost_stripe_stops_the_start() {
+    let dir = folder::empty();
+    continue_topics(dir.path(), options(8), 0).await;
+    for lost in ["db/stripes/1", STRIPES] {
+        std::fs::remove_dir_all(dir.path().join(lost)).expect("remove the folder");
+        match node(dir.path(), 1).await {
+            Err(StartError::Open(error)) => assert!(error.to_string().contains("stripe 1")),
+            Err(other) => panic!("{other}"),
+            Ok(_) => panic!("the node started without {lost}"),
+        }
+        let disk = DataDir::open(dir.path(), RocksOptions::default()).expect("not locked");
+        let is_repairable = match disk.plan_salvage() {
+            Ok(plan) => plan.is_none_or(|plan| plan.lost_writes == Some(0)),
+            Err(_) => false,
+        };
+        assert!(!is_repairable, "the loss of {lost} passes for harmless");
+    }
+}
+
+#[tokio::test]
+async fn salvage_rebuilds_the_indexes_of_all_stripes() {
+    let dir = folder::empty();
+    continue_topics(dir.path(), options(8), 0).await;
+    for lost in ["db/CURRENT", "db/stripes/1/CURRENT"] {
+        std::fs::remove_file(dir.path().join(lost)).expect("remove the file");
+    }
+    let disk = DataDir::open(dir.path(), RocksOptions::default()).expect("not locked");
+    let plan = disk.plan_salvage().expect("the copies are intact").expect("a repair is needed");
+    assert_eq!(plan.lost_writes, Some(0));
+    plan.apply().expect("the repair succeeds");
+    drop(disk);
+    continue_topics(dir.path(), options(8), 1).await;
 }

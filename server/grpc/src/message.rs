@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message as _;
-use sprawl_core::broker::log::{Body, Draft, ExtendedMessage, Record};
+use sprawl_core::broker::log::{self, Record};
 use sprawl_core::broker::request::{ClientToken, Delivered};
 use sprawl_core::ids::TopicName;
 use sprawl_proto::v1 as pb;
@@ -23,13 +23,9 @@ pub(crate) fn fetched(
     partition: u32,
     record: &Record,
 ) -> Result<pb::Message, ServiceError> {
-    let content = match record.body()? {
-        Body::Message(draft) => plain(draft),
-        Body::Extended(message, _) => extended(message),
-        Body::Note(_) => {
-            let detail = "stored data is corrupt: expected a message, found a control record";
-            return Err(ServiceError::Corrupt(detail.to_owned()));
-        }
+    let Some(message) = record.message()? else {
+        let detail = "stored data is corrupt: expected a message, found a control record";
+        return Err(ServiceError::Corrupt(detail.to_owned()));
     };
     let header = record.header();
     let timing = header.timing;
@@ -41,7 +37,7 @@ pub(crate) fn fetched(
         deliver_at: (timing.due.0 > 0).then(|| timestamp(timing.due)),
         expires_at: timing.expires.map(timestamp),
         priority: timing.priority.number().into(),
-        ..content
+        ..content(message)
     })
 }
 
@@ -65,29 +61,22 @@ pub(crate) fn count_fitting(messages: &[pb::Message]) -> usize {
     beyond.map_or(messages.len(), |at| at.max(1))
 }
 
-fn plain(Draft { envelope, payload }: Draft) -> pb::Message {
-    let headers = envelope.headers.into_iter().map(|(name, value)| (name, Some(value.into())));
-    pb::Message {
-        id: envelope.id.to_string(),
-        payload,
-        key: envelope.key,
-        content_type: envelope.content_type,
-        sequence: envelope.sequence.as_ref().map(|sequence| sequence.number),
-        producer: envelope.sequence.map(|sequence| sequence.producer.into()),
-        ..with_headers(headers.collect())
-    }
-}
-
-fn extended(message: ExtendedMessage) -> pb::Message {
-    let key = message.key.as_ref().and_then(text);
+fn content(message: log::Message) -> pb::Message {
+    let (key, binary_key) = match message.key.map(|key| String::from_utf8(key.into())) {
+        Some(Ok(key)) => (Some(key), None),
+        Some(Err(error)) => (None, Some(Bytes::from(error.into_bytes()))),
+        None => (None, None),
+    };
     pb::Message {
         id: message.id.map(|id| id.to_string()).unwrap_or_default(),
         null_payload: message.payload.is_none(),
         payload: message.payload.unwrap_or_default(),
-        binary_key: if key.is_none() { message.key } else { None },
         key,
+        binary_key,
         content_type: message.content_type,
         create_time: message.created.map(timestamp),
+        sequence: message.sequence.as_ref().map(|sequence| sequence.number),
+        producer: message.sequence.map(|sequence| sequence.producer.into()),
         ..with_headers(message.headers)
     }
 }

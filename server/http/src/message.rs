@@ -10,7 +10,7 @@ use serde::de::{MapAccess, Visitor};
 use serde::ser::SerializeMap as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
-use sprawl_core::broker::log::{BadEntry, Body, Draft, Envelope, Record};
+use sprawl_core::broker::log::{BadEntry, Record};
 use sprawl_core::broker::request::{ClientToken, Delivered, TokenScope};
 use sprawl_core::ids::{MessageId, Priority, TopicName};
 use sprawl_server_formats::duration;
@@ -105,74 +105,39 @@ impl Message {
     ///
     /// [`BadEntry`] if the entry does not decode as a message, which means that it is corrupt.
     pub fn of(topic: &TopicName, partition: u32, record: &Record) -> Result<Self, BadEntry> {
-        match record.body()? {
-            Body::Message(Draft { envelope, payload }) => {
-                let Envelope { id, key, sequence, content_type, headers } = envelope;
-                Ok(Self {
-                    id: Some(id),
-                    key,
-                    sequence: sequence.as_ref().map(|sequence| sequence.number),
-                    producer: sequence.map(|sequence| sequence.producer.into()),
-                    content_type,
-                    headers: Headers(headers),
-                    ..Self::with_payload(topic, partition, record, Some(payload))
-                })
-            }
-            Body::Extended(message, _) => {
-                let (key, key_base64) =
-                    message.key.map_or((None, None), |key| text_or_base64(&key));
-                let (headers, header_list) = render_headers(message.headers);
-                let create_time =
-                    message.created.map(duration::rfc3339).filter(|text| !text.is_empty());
-                let far_time = message.created.filter(|_| create_time.is_none());
-                Ok(Self {
-                    id: message.id,
-                    key,
-                    key_base64,
-                    content_type: message.content_type,
-                    headers,
-                    header_list,
-                    create_time,
-                    create_time_ms: far_time.map(|time| time.0),
-                    ..Self::with_payload(topic, partition, record, message.payload)
-                })
-            }
-            Body::Note(_) => {
-                Err(BadEntry::Malformed("expected a message, found a control record".to_owned()))
-            }
-        }
-    }
-
-    /// Builds a message with only its position, its timing and its payload.
-    fn with_payload(
-        topic: &TopicName,
-        partition: u32,
-        record: &Record,
-        payload: Option<Bytes>,
-    ) -> Self {
+        let Some(message) = record.message()? else {
+            let reason = "expected a message, found a control record";
+            return Err(BadEntry::Malformed(reason.to_owned()));
+        };
+        let (key, key_base64) = message.key.map_or((None, None), text_or_base64);
+        // A publish has only text values, and `headers` joins those of a repeated name.
+        let needs_list = !message.is_published && !is_text_map(&message.headers);
+        let header_list = needs_list.then(|| list_headers(&message.headers));
+        let create_time = message.created.map(duration::rfc3339).filter(|text| !text.is_empty());
+        let far_time = message.created.filter(|_| create_time.is_none());
         let timing = record.header().timing;
-        let (payload, payload_base64) = match payload {
+        let (payload, payload_base64) = match message.payload {
             Some(bytes) if std::str::from_utf8(&bytes).is_err() => {
                 (None, Some(STANDARD.encode(bytes)))
             }
             text => (Some(text.map(Utf8Payload)), None),
         };
-        Self {
-            id: None,
+        Ok(Self {
+            id: message.id,
             topic: topic.clone(),
             partition,
             offset: record.header().offset.0,
-            key: None,
-            key_base64: None,
-            sequence: None,
-            producer: None,
+            key,
+            key_base64,
+            sequence: message.sequence.as_ref().map(|sequence| sequence.number),
+            producer: message.sequence.map(|sequence| sequence.producer.into()),
             payload,
             payload_base64,
-            content_type: None,
-            headers: Headers::default(),
-            header_list: None,
-            create_time: None,
-            create_time_ms: None,
+            content_type: message.content_type,
+            headers: text_headers(message.headers),
+            header_list,
+            create_time,
+            create_time_ms: far_time.map(|time| time.0),
             timestamp: duration::rfc3339(record.header().time),
             deliver_at: (timing.due.0 > 0).then(|| duration::rfc3339(timing.due)),
             expires_at: timing.expires.map(duration::rfc3339),
@@ -184,7 +149,7 @@ impl Message {
             schema_id: None,
             decoded: None,
             decode_error: None,
-        }
+        })
     }
 
     /// Converts a delivery, with an ack token that is valid only for the subscription of `scope`.
@@ -227,24 +192,36 @@ struct ListedHeader {
 }
 
 /// Returns bytes as text if they are valid UTF-8, and otherwise in base64.
-fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => (Some(text.to_owned()), None),
-        Err(_) => (None, Some(STANDARD.encode(bytes))),
+fn text_or_base64(bytes: Bytes) -> (Option<String>, Option<String>) {
+    match String::from_utf8(bytes.into()) {
+        Ok(text) => (Some(text), None),
+        Err(error) => (None, Some(STANDARD.encode(error.as_bytes()))),
     }
 }
 
-/// Returns the headers that are text, and the list of all headers if those do not show everything.
-fn render_headers(headers: Vec<(String, Option<Bytes>)>) -> (Headers, Option<Vec<ListedHeader>>) {
-    let listed = |(name, value): (String, Option<Bytes>)| {
-        let (text, value_base64) = value.map_or((None, None), |value| text_or_base64(&value));
+/// Returns the headers whose values are text.
+fn text_headers(headers: Vec<(String, Option<Bytes>)>) -> Headers {
+    let texts = headers.into_iter().filter_map(|(name, value)| {
+        let text = String::from_utf8(value?.into()).ok()?;
+        Some((name, text))
+    });
+    Headers(texts.collect())
+}
+
+/// Whether every header has a text value and a name of its own.
+fn is_text_map(headers: &[(String, Option<Bytes>)]) -> bool {
+    let mut names = BTreeSet::new();
+    headers.iter().all(|(name, value)| {
+        value.as_deref().is_some_and(|bytes| str::from_utf8(bytes).is_ok()) && names.insert(name)
+    })
+}
+
+fn list_headers(headers: &[(String, Option<Bytes>)]) -> Vec<ListedHeader> {
+    let listed = headers.iter().cloned().map(|(name, value)| {
+        let (text, value_base64) = value.map_or((None, None), text_or_base64);
         ListedHeader { name, value: value_base64.is_none().then_some(text), value_base64 }
-    };
-    let list: Vec<ListedHeader> = headers.into_iter().map(listed).collect();
-    let as_text = |one: &ListedHeader| Some((one.name.clone(), one.value.clone().flatten()?));
-    let texts: Vec<(String, String)> = list.iter().filter_map(as_text).collect();
-    let distinct = texts.iter().map(|(name, _)| name).collect::<BTreeSet<_>>().len();
-    (Headers(texts), (distinct < list.len()).then_some(list))
+    });
+    listed.collect()
 }
 
 /// A payload that was validated as UTF-8 on construction. Shares the stored entry's buffer.
@@ -349,19 +326,18 @@ impl<'de> Visitor<'de> for HeadersVisitor {
 
 #[cfg(test)]
 mod tests {
-    use sprawl_core::broker::log::{Header, Timing};
+    use sprawl_core::broker::log::{self, Body, Header, Timing};
     use sprawl_core::ids::{EntryIndex, Epoch, Offset, PartitionId};
     use sprawl_core::time::WallTime;
 
     use super::*;
 
     fn json(payload: &'static [u8]) -> String {
-        let envelope = Envelope {
-            id: "m-1".parse().expect("an id"),
-            key: Some("k".to_owned()),
-            sequence: None,
-            content_type: None,
-            headers: vec![("b".to_owned(), "1".to_owned()), ("a".to_owned(), "2".to_owned())],
+        let headers = [("b".to_owned(), "1".to_owned()), ("a".to_owned(), "2".to_owned())];
+        let stored = log::Message {
+            key: Some("k".into()),
+            headers: log::Message::text_headers(headers),
+            ..log::Message::published("m-1".parse().expect("an id"), payload)
         };
         let header = Header {
             epoch: Epoch(1),
@@ -371,8 +347,7 @@ mod tests {
             is_message: true,
             timing: Timing::default(),
         };
-        let body = Body::Message(Draft { envelope, payload: Bytes::from_static(payload) });
-        let record = Record::seal(PartitionId(1), header, &body);
+        let record = Record::seal(PartitionId(1), header, &Body::Message(stored));
         let message = Message::of(&"t".parse().expect("a name"), 0, &record);
         serde_json::to_string(&message.expect("a message")).expect("JSON")
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::broker::command::{APPEND_BATCH_BYTES_MAX, AppendBatch, Command};
-use sprawl_core::broker::log::{Draft, Envelope, ExtendedMessage, PublishOptions, PublishRequest};
+use sprawl_core::broker::log::{Message, PublishOptions, PublishRequest};
 use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::cluster::metadata::{CatalogChange, WriteMode};
 use sprawl_core::cluster::topic::TopicConfig;
@@ -88,23 +88,23 @@ impl Mirrors {
     async fn store_batch(
         &self,
         topic: &TopicName,
-        messages: Vec<ExtendedMessage>,
+        messages: Vec<Message>,
     ) -> Result<(), ServiceError> {
         let batch = AppendBatch::new(Source::TASKS, messages);
         // Earlier releases store a message of this size only with a publish.
-        let draft = match &batch.messages[..] {
+        let published = match &batch.messages[..] {
             [message] if batch.validate_new().is_err() => {
-                to_draft(message, &self.service.generate_id())
+                to_published(message, &self.service.generate_id())
             }
             _ => None,
         };
         let deadline = Instant::now() + RETRY_TIME;
         loop {
-            let result = if let Some(draft) = draft.clone() {
+            let result = if let Some(message) = published.clone() {
                 let publish = PublishRequest {
                     source: Source::TASKS,
                     topic: topic.clone(),
-                    draft,
+                    message,
                     options: PublishOptions::default(),
                 };
                 response::published(
@@ -129,7 +129,7 @@ impl Mirrors {
 }
 
 /// Splits messages into batches that fit an append. A larger message is a batch of its own.
-fn batches(messages: Vec<ExtendedMessage>) -> Vec<Vec<ExtendedMessage>> {
+fn batches(messages: Vec<Message>) -> Vec<Vec<Message>> {
     let mut batches = Vec::<Vec<_>>::new();
     let mut bytes = 0;
     for message in messages {
@@ -146,37 +146,27 @@ fn batches(messages: Vec<ExtendedMessage>) -> Vec<Vec<ExtendedMessage>> {
 }
 
 /// Converts a message to the form of a publish; `None` if that would lose a part of it.
-fn to_draft(message: &ExtendedMessage, id: &str) -> Option<Draft> {
-    if message.created.is_some() {
+fn to_published(message: &Message, id: &str) -> Option<Message> {
+    let is_text = |bytes: &Bytes| str::from_utf8(bytes).is_ok();
+    let fits = message.created.is_none()
+        && message.payload.is_some()
+        && message.key.as_ref().is_none_or(is_text)
+        && message.headers.iter().all(|(_, value)| value.as_ref().is_some_and(is_text));
+    if !fits {
         return None;
     }
-    let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).ok();
-    let header =
-        |(name, value): &(String, Option<Bytes>)| Some((name.clone(), text(value.as_ref()?)?));
-    let key = match &message.key {
-        Some(key) => Some(text(key)?),
-        None => None,
-    };
-    let envelope = Envelope {
-        id: id.parse().ok()?,
-        key,
-        sequence: None,
-        content_type: message.content_type.clone(),
-        headers: message.headers.iter().map(header).collect::<Option<_>>()?,
-    };
-    Some(Draft { envelope, payload: message.payload.clone()? })
+    Some(Message { id: Some(id.parse().ok()?), is_published: true, ..message.clone() })
 }
 
 /// Moves a message's position and id into headers. Its id may be in the destination already.
-fn with_origin(mut message: ExtendedMessage, range: &Diverged, offset: Offset) -> ExtendedMessage {
+fn with_origin(mut message: Message, range: &Diverged, offset: Offset) -> Message {
     let id = message.id.take().map(|id| ("sprawl-source-id", id.as_str().to_owned()));
     let position = [
         ("sprawl-source-partition", range.partition.to_string()),
         ("sprawl-source-offset", offset.to_string()),
     ];
-    let headers = position.into_iter().chain(id);
-    message
-        .headers
-        .extend(headers.map(|(name, value)| (name.to_owned(), Some(Bytes::from(value)))));
-    message
+    let headers = position.into_iter().chain(id).map(|(name, value)| (name.to_owned(), value));
+    message.headers.extend(Message::text_headers(headers));
+    // Without its id, the copy can only be appended.
+    Message { is_published: false, sequence: None, ..message }
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, select_all};
 use futures_util::{StreamExt as _, stream};
+use sprawl_core::broker::log::Record;
 use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::dead_letter_route::DeadLetterRoute;
@@ -317,20 +318,22 @@ impl Mirrors {
         let mut entries = Vec::new();
         let mut bytes = 0;
         loop {
-            let has_room = |record: &&sprawl_core::broker::log::Record| {
-                let had_room = bytes < bytes_max;
-                bytes += record.len();
-                had_room
-            };
-            let (taken, rest) =
-                page.records.split_at(page.records.iter().take_while(has_room).count());
+            let mut count = 0;
+            while bytes < bytes_max && count < page.records.len() {
+                let record = &page.records[count];
+                let sent = match request.tombstone_copies {
+                    true => vec![record.clone()],
+                    false => record.at_level_10(partition).ok()?,
+                };
+                // The messages of a compressed pack can be far larger than the pack.
+                bytes += sent.iter().map(Record::len).sum::<usize>();
+                entries.extend(sent.iter().map(|one| one.bytes().clone()));
+                count += 1;
+            }
+            let (taken, rest) = page.records.split_at(count);
             self.service
                 .quotas()
                 .charge_consumed(caller, taken.iter().map(|record| (&position.0, record)));
-            entries.extend(taken.iter().map(|record| match request.tombstone_copies {
-                true => record.bytes().clone(),
-                false => record.at_level_10(partition).bytes().clone(),
-            }));
             let next = rest.first().map_or(page.next, |record| record.header().offset);
             let more = (position.0.clone(), position.1, next);
             let is_done = bytes >= bytes_max || taken.is_empty() || next >= page.end;

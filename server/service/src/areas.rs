@@ -19,7 +19,7 @@ use crate::groups::Groups;
 use crate::groups::sessions::MemberSessions;
 use crate::insight::{Insight, Insights};
 use crate::memory::{Memory, MemoryState};
-use crate::messages::admission::AdmissionGate;
+use crate::messages::MessagesState;
 use crate::messages::tombstones::{StrayKeyCache, Tombstones};
 use crate::messages::{Messages, Redrives, Subscriptions};
 use crate::monitor::{Monitor, Monitoring};
@@ -43,7 +43,7 @@ pub(crate) struct Areas {
     groups: MemberSessions,
     insights: Option<Insight>,
     memory: MemoryState,
-    messages: AdmissionGate,
+    messages: MessagesState,
     monitoring: Option<Arc<Monitor>>,
     mqtt: OnceLock<Box<dyn TopicMapping>>,
     placement: PlacementState,
@@ -70,7 +70,7 @@ impl Areas {
             groups: MemberSessions::default(),
             insights: insight.map(Insight::new),
             memory: MemoryState::default(),
-            messages: AdmissionGate::new(settings.limits.bodies_bytes_max / 4),
+            messages: MessagesState::new(settings.limits.bodies_bytes_max / 4),
             monitoring: monitor.map(Monitor::new),
             mqtt: OnceLock::new(),
             placement: PlacementState::default(),

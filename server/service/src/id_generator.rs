@@ -17,18 +17,20 @@ impl IdGenerator {
     /// Returns a new id of 32 hex digits.
     pub(crate) fn generate(&self) -> String {
         let mut rng = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let bits = u128::from(rng.next_u64()) << 64 | u128::from(rng.next_u64());
+        let digits = [rng.next_u64(), rng.next_u64()].map(hex_digits);
         drop(rng);
-        // Several times faster than `format!`, and every message without an id needs one.
-        let digit = |at: usize| b"0123456789abcdef"[(bits >> (124 - 4 * at)) as usize & 15];
-        let digits: [u8; 32] = std::array::from_fn(digit);
-        str::from_utf8(&digits).expect("the digits are ASCII").to_owned()
+        str::from_utf8(digits.as_flattened()).expect("the digits are ASCII").to_owned()
     }
 
     /// Returns 64 random bits.
     pub(crate) fn number(&self) -> u64 {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).next_u64()
     }
+}
+
+/// Formats a number several times faster than `format!`, because every generated id needs it.
+pub(crate) fn hex_digits(bits: u64) -> [u8; 16] {
+    std::array::from_fn(|at| b"0123456789abcdef"[(bits >> (60 - 4 * at)) as usize & 15])
 }
 
 #[cfg(test)]

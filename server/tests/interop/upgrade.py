@@ -53,6 +53,11 @@ def exchange_messages(cluster, numbers):
             for topic in ["orders", "prices"]:
                 cluster.call("POST", "/publish", {"topic": topic, **message}, node)
             sent.append(message["id"])
+        # At the next level, these get a lane and packs that the release cannot read.
+        options = [{}, {}, {"priority": 9}, {"priority": 9}, {"delay": "1ms"}, {"delay": "1ms"}]
+        batch = [{"topic": "prices", "payload": "x", **one} for one in options]
+        status, text = cluster.nodes[node].request("POST", "/publish/batch", batch)
+        assert status in (200, 207), text
     missing = set(sent)
     nodes = itertools.cycle(cluster.running)
 

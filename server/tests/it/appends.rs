@@ -1,4 +1,4 @@
-//! Atomic appends over HTTP, and extended messages in reads, dead letters and `sprawlctl`.
+//! Atomic appends over HTTP, and binary messages in reads, dead letters and `sprawlctl`.
 
 use serde_json::{Value, json};
 
@@ -40,7 +40,7 @@ fn binary_message() -> Value {
 }
 
 #[test]
-fn reads_show_extended_fields_only_when_needed() {
+fn reads_show_binary_fields_only_when_needed() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let plain = json!({"id": "m", "key": "k", "payload": "", "headers": {"h": "v"}});
     let node = start_with(&folder, &[binary_message(), plain]);
@@ -99,7 +99,7 @@ fn largest_message_can_be_redriven_repeatedly() {
 }
 
 #[test]
-fn redrive_restores_an_extended_message() {
+fn redrive_restores_a_binary_message() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = start_with(&folder, &[binary_message()]);
     let at = &node.address;

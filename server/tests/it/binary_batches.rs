@@ -14,8 +14,8 @@ use crate::http::{Connection, Reply};
 use crate::process::eventually;
 use crate::security::{ADMIN_TOKEN, SecureNode};
 
-const BINARY: &str = "application/vnd.sprawl.batch";
-const JSON: &str = "application/json";
+pub(crate) const BINARY: &str = "application/vnd.sprawl.batch";
+pub(crate) const JSON: &str = "application/json";
 /// The request in the specification's example.
 const EXAMPLE: &[u8] = b"\x01\x01\x02\0\0\0\
     \x03\0\x06\0\0\0orders\x01\0\0\0a\x02\0\0\0hi\
@@ -52,7 +52,7 @@ fn post(node: &SecureNode, path: &str, body: &Value) -> Value {
     reply.json()
 }
 
-fn string(text: &str) -> Vec<u8> {
+pub(crate) fn string(text: &str) -> Vec<u8> {
     [&(text.len() as u32).to_le_bytes()[..], text.as_bytes()].concat()
 }
 
@@ -60,11 +60,11 @@ fn number(value: u64) -> Vec<u8> {
     value.to_le_bytes().to_vec()
 }
 
-fn item(flags: u16, fields: &[Vec<u8>]) -> Vec<u8> {
+pub(crate) fn item(flags: u16, fields: &[Vec<u8>]) -> Vec<u8> {
     [flags.to_le_bytes().to_vec(), fields.concat()].concat()
 }
 
-fn batch(items: &[Vec<u8>]) -> Vec<u8> {
+pub(crate) fn batch(items: &[Vec<u8>]) -> Vec<u8> {
     [vec![1, 1], (items.len() as u32).to_le_bytes().to_vec(), items.concat()].concat()
 }
 
@@ -105,9 +105,9 @@ fn mixed_batch() -> (Vec<u8>, Value) {
 fn node_with_messages() -> SecureNode {
     let node = SecureNode::start();
     assert_eq!(publish(&node, BINARY, &mixed_batch().0).status, 207);
-    let extended = json!({"key_base64": "/wA=", "create_time": "2020-01-01T00:00:00Z",
+    let binary = json!({"key_base64": "/wA=", "create_time": "2020-01-01T00:00:00Z",
         "header_list": [{"name": "null"}, {"name": "raw", "value_base64": "/wA="}]});
-    post(&node, "/topics/t/partitions/0/append", &json!({"messages": [extended]}));
+    post(&node, "/topics/t/partitions/0/append", &json!({"messages": [binary]}));
     node
 }
 

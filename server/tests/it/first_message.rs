@@ -39,7 +39,8 @@ fn published_message_is_read_back_unchanged() {
         let sent = json!({"topic": "forms", field: value});
         let reply = request(at, "POST", "/publish", &sent.to_string()).json();
         let id = reply["id"].as_str().expect("the node makes an id").to_owned();
-        assert!(id.len() == 32 && id.bytes().all(|b| b.is_ascii_hexdigit()), "{id}");
+        let form = id.replace(|digit: char| digit.is_ascii_hexdigit(), "0");
+        assert_eq!(form, "000000000000000-0000000000000000", "{id}");
         let path = format!("/topics/forms/messages?offset={}", reply["offset"]);
         let message = get(at, &path).json()["messages"][0].clone();
         assert_eq!(message["id"], json!(id));

@@ -70,5 +70,7 @@ mod store;
 mod surroundings;
 mod sync_before_ack;
 mod tiering;
+mod topic_routes;
 mod under_load;
 mod websocket;
+mod writer_lanes;

@@ -48,7 +48,9 @@ fn create_old_directory(data: &Path, text: &str) {
     let mut connection = Connection::open(&node.address).expect("connect to the node");
     for number in 0..MESSAGES {
         for (topic, name) in TOPICS.iter().enumerate() {
-            let body = json!({"topic": name, "payload": payload(text, topic, number)});
+            // A generated id would need a pack, which those formats did not have.
+            let id = format!("m-{number}");
+            let body = json!({"topic": name, "id": id, "payload": payload(text, topic, number)});
             let reply = connection.send("POST", "/publish", body.to_string().as_bytes());
             assert_eq!(reply.expect("get a response").status, 200);
         }

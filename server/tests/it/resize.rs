@@ -43,7 +43,7 @@ fn settled(at: &str, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
 }
 
 #[track_caller]
-fn metric(at: &str, name: &str) -> u64 {
+pub(crate) fn metric(at: &str, name: &str) -> u64 {
     let text = String::from_utf8(get(at, "/metrics").body).expect("valid text");
     let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     value.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no metric {name}"))

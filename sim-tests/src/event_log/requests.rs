@@ -60,7 +60,7 @@ impl Subject {
 
     fn add_publish(&mut self, view: &View, publish: &PublishRequest) {
         self.partitions.extend(target_of(view, publish));
-        self.messages.push(publish.draft.envelope.id.to_string());
+        self.messages.push(publish.id().to_string());
     }
 }
 

@@ -278,8 +278,7 @@ fn outcome(response: &Response) -> String {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-    use sprawl_core::broker::log::{Body, Draft, Envelope, Header};
+    use sprawl_core::broker::log::{Body, Header, Message};
 
     use super::*;
 
@@ -296,9 +295,7 @@ mod tests {
             timing,
         };
         let id = id.parse().expect("the id is valid");
-        let envelope =
-            Envelope { id, key: None, sequence: None, content_type: None, headers: vec![] };
-        let body = Body::Message(Draft { envelope, payload: Bytes::new() });
+        let body = Body::Message(Message::published(id, ""));
         let records = vec![Record::seal(PARTITION, header, &body)];
         let batch = WriteBatch { number: 7, records, cut_after, ..WriteBatch::of(PARTITION) };
         let at = Place { lane: Lane::Machine(machine), flight: None };

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use sprawl_core::broker::log::{Envelope, Header, PublishRequest};
+use sprawl_core::broker::log::{Header, Message, PublishRequest};
 use sprawl_core::ids::Priority;
 
 use super::{Findings, wording};
@@ -17,7 +17,7 @@ const LOG_AHEAD_MS_MAX: u64 = 60_000;
 pub(crate) fn check_attributes(
     published: &PublishRequest,
     header: &Header,
-    envelope: &Envelope,
+    message: &Message,
     skew_ms: u64,
     findings: &Findings,
 ) {
@@ -29,17 +29,18 @@ pub(crate) fn check_attributes(
     let appended = header.time.0 - if is_log_ahead { ahead_ms } else { 0 };
     let after_append = |at: u64| Duration::from_millis(at.saturating_sub(appended));
     let ttl = timing.expires.map(|expires| after_append(expires.0));
-    let stored = (envelope, after_append(timing.due.0), ttl, timing.priority);
-    let expected = (&published.draft.envelope, options.delay, options.ttl, options.priority);
+    // NoCorruptByteServed checks the payload.
+    let original = Message { payload: message.payload.clone(), ..published.message.clone() };
+    let stored = (message, after_append(timing.due.0), ttl, timing.priority);
+    let expected = (&original, options.delay, options.ttl, options.priority);
     if stored != expected {
-        let original = &published.draft.envelope;
         let detail = format!(
             "{} was published with {}, {}, but {} is stored with {}, {}",
-            original.id,
-            describe_envelope(original),
+            published.id(),
+            describe_metadata(&original),
             describe_terms(options.delay, options.ttl, options.priority),
-            envelope.id,
-            describe_envelope(envelope),
+            name_of(message),
+            describe_metadata(message),
             describe_terms(after_append(timing.due.0), ttl, timing.priority)
         );
         findings.violated("AttributesPreserved", detail);
@@ -47,27 +48,34 @@ pub(crate) fn check_attributes(
 }
 
 /// Checks a dead letter against its original. The broker appends headers of its own.
-pub(crate) fn check_letter_attributes(original: &Envelope, letter: &Envelope, findings: &Findings) {
+pub(crate) fn check_letter_attributes(original: &Message, letter: &Message, findings: &Findings) {
     if (&letter.key, &letter.content_type) != (&original.key, &original.content_type)
         || !letter.headers.starts_with(&original.headers)
     {
         let detail = format!(
             "{} was published with {}, but its dead letter has {}",
-            original.id,
-            describe_envelope(original),
-            describe_envelope(letter)
+            name_of(original),
+            describe_metadata(original),
+            describe_metadata(letter)
         );
         findings.violated("AttributesPreserved", detail);
     }
 }
 
-fn describe_envelope(envelope: &Envelope) -> String {
-    let headers = envelope.headers.iter().map(|(name, value)| format!("'{name}: {value}'"));
+fn name_of(message: &Message) -> String {
+    wording::optional(message.id.as_ref(), "a message without an id")
+}
+
+fn describe_metadata(message: &Message) -> String {
+    let headers = message.headers.iter().map(|(name, value)| {
+        let value = value.as_deref().map(String::from_utf8_lossy);
+        format!("'{name}: {}'", wording::optional(value, "null"))
+    });
     format!(
         "key {}, sequence {}, content type {}, headers {}",
-        wording::in_words(&envelope.key),
-        wording::in_words(&envelope.sequence),
-        wording::in_words(&envelope.content_type),
+        wording::in_words(&message.text_key()),
+        wording::in_words(&message.sequence),
+        wording::in_words(&message.content_type),
         wording::list(headers)
     )
 }
@@ -84,19 +92,21 @@ mod tests {
     use sprawl_core::time::WallTime;
 
     use super::*;
-    use crate::invariants::fixtures::{HOLDS, draft, sealed, violations_of};
+    use crate::invariants::fixtures::{HOLDS, new_message, sealed, violations_of};
 
-    const CHANGES: [fn(&mut Envelope); 3] = [
-        |envelope| envelope.key = None,
-        |envelope| envelope.content_type = None,
-        |envelope| envelope.headers.clear(),
+    const CHANGES: [fn(&mut Message); 3] = [
+        |message| message.key = None,
+        |message| message.content_type = None,
+        |message| message.headers.clear(),
     ];
 
     fn published() -> PublishRequest {
-        let mut draft = draft("a", None, "a");
-        draft.envelope.key = Some("k".to_owned());
-        draft.envelope.content_type = Some("text/plain".to_owned());
-        draft.envelope.headers.push(("kind".to_owned(), "b".to_owned()));
+        let message = Message {
+            key: Some("k".into()),
+            content_type: Some("text/plain".to_owned()),
+            headers: Message::text_headers([("kind".to_owned(), "b".to_owned())]),
+            ..new_message("a", None, "a")
+        };
         let options = PublishOptions {
             delay: Duration::from_millis(20),
             ttl: Some(Duration::from_millis(50)),
@@ -106,7 +116,7 @@ mod tests {
         PublishRequest {
             source: Source(1),
             topic: "t".parse().expect("the topic name is valid"),
-            draft,
+            message,
             options,
         }
     }
@@ -114,32 +124,32 @@ mod tests {
     #[test]
     fn each_changed_attribute_is_a_violation() {
         let published = published();
-        let check = |timing, envelope: &Envelope| {
-            let plain = *sealed(1, 1, 0, published.draft.clone()).header();
+        let check = |timing, message: &Message| {
+            let plain = *sealed(1, 1, 0, published.message.clone()).header();
             let header = Header { time: WallTime(100), timing, ..plain };
-            violations_of(|findings| check_attributes(&published, &header, envelope, 0, findings))
+            violations_of(|findings| check_attributes(&published, &header, message, 0, findings))
         };
         let right =
             Timing { due: WallTime(120), expires: Some(WallTime(150)), priority: Priority::MAX };
-        assert_eq!(check(right, &published.draft.envelope), HOLDS);
+        assert_eq!(check(right, &published.message), HOLDS);
         for wrong in [
             Timing { due: WallTime(0), ..right },
             Timing { expires: None, ..right },
             Timing { priority: Priority::NORMAL, ..right },
         ] {
-            assert_eq!(check(wrong, &published.draft.envelope), ["AttributesPreserved"]);
+            assert_eq!(check(wrong, &published.message), ["AttributesPreserved"]);
         }
         for change in CHANGES {
-            let mut envelope = published.draft.envelope.clone();
-            change(&mut envelope);
-            assert_eq!(check(right, &envelope), ["AttributesPreserved"]);
+            let mut message = published.message.clone();
+            change(&mut message);
+            assert_eq!(check(right, &message), ["AttributesPreserved"]);
         }
     }
 
     #[test]
     fn dead_letter_may_only_gain_headers() {
-        let original = published().draft.envelope;
-        let check = |change: fn(&mut Envelope)| {
+        let original = published().message;
+        let check = |change: fn(&mut Message)| {
             let mut letter = original.clone();
             change(&mut letter);
             violations_of(|findings| check_letter_attributes(&original, &letter, findings))

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use sprawl_core::broker::log::{Body, Draft, ExtendedMessage, Record};
+use sprawl_core::broker::log::{Message, Record};
 use sprawl_core::ids::{Offset, TopicName};
 
 use super::Findings;
@@ -206,12 +206,12 @@ fn has_expired(position: &MessagePosition, findings: &Findings) -> bool {
 /// payload, and does not repeat an id.
 pub(crate) fn add_record(record: &Record, all: &mut OffsetsById, findings: &Findings) {
     let offset = record.header().offset;
-    let (id, payload) = match record.body() {
-        Ok(Body::Message(Draft { envelope, payload })) => {
-            (envelope.id.as_str().to_owned(), payload)
+    let (id, payload) = match record.message() {
+        Ok(Some(Message { id: Some(id), payload: Some(payload), is_published: true, .. })) => {
+            (id.as_str().to_owned(), payload)
         }
         // A writer's message is known by its payload.
-        Ok(Body::Extended(ExtendedMessage { id: None, payload: Some(payload), .. }, _)) => {
+        Ok(Some(Message { id: None, payload: Some(payload), .. })) => {
             (String::from_utf8_lossy(&payload).into_owned(), payload)
         }
         _ => {
@@ -251,7 +251,7 @@ fn check_dense(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::fixtures::{HOLDS, draft, letters, sealed, violations_of};
+    use crate::invariants::fixtures::{HOLDS, letters, new_message, sealed, violations_of};
 
     fn topic() -> TopicName {
         "t".parse().expect("the topic name is valid")
@@ -395,7 +395,7 @@ mod tests {
     #[test]
     fn record_must_be_intact_unique_and_contiguous() {
         let second = |offset, id, payload| {
-            let record = sealed(1, 2, offset, draft(id, None, payload));
+            let record = sealed(1, 2, offset, new_message(id, None, payload));
             let mut all = letters("a");
             violations_of(|findings| {
                 add_record(&record, &mut all, findings);

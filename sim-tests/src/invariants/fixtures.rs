@@ -1,8 +1,9 @@
 //! Fixtures from which the checkers' tests build their histories.
 
-use sprawl_core::broker::log::{Body, Draft, Envelope, Header, Record, Timing};
+use sprawl_core::broker::log::{Body, Header, Message, Pack, Record, Timing};
 use sprawl_core::cluster::metadata::{Change, View};
 use sprawl_core::ids::{ChangeIndex, ClusterId, EntryIndex, Epoch, Offset, PartitionId, Sequence};
+use sprawl_core::records::{Compression, Records};
 use sprawl_core::time::WallTime;
 
 use super::{Findings, OffsetsById};
@@ -31,19 +32,27 @@ pub(super) fn letters(log: &str) -> OffsetsById {
     messages.map(|(letter, at)| (letter.to_string(), Offset(at))).collect()
 }
 
-pub(super) fn draft(id: &str, number: Option<u64>, payload: &str) -> Draft {
+/// Builds a published message, with a sequence number if one is given.
+pub(super) fn new_message(id: &str, number: Option<u64>, payload: &str) -> Message {
     let producer = "p".parse().expect("the producer name is valid");
-    let envelope = Envelope {
-        id: id.parse().expect("the message id is valid"),
-        key: None,
+    let id = id.parse().expect("the message id is valid");
+    Message {
         sequence: number.map(|number| Sequence { producer, number }),
-        content_type: None,
-        headers: Vec::new(),
-    };
-    Draft { envelope, payload: payload.to_owned().into_bytes().into() }
+        ..Message::published(id, payload.to_owned())
+    }
 }
 
-pub(super) fn sealed(epoch: u64, index: u64, offset: u64, draft: Draft) -> Record {
+/// Builds the first entry of a log as a pack of two messages, which have no ids.
+pub(super) fn pack_of_two(timing: Timing) -> Record {
+    // A record is its length, attributes, time, position, a null key, an empty value, no headers.
+    let plain = vec![12, 0, 0, 0, 1, 0, 0, 12, 0, 0, 2, 1, 0, 0];
+    let records = Records::open((Compression::None, plain.into()), 2, 0, 100);
+    let pack = Pack::of_records(&records.expect("the records are valid"), None, None);
+    let header = Header { timing, ..*sealed(1, 1, 0, Message::default()).header() };
+    pack.expect("the batch is small").seal(P, header)
+}
+
+pub(super) fn sealed(epoch: u64, index: u64, offset: u64, message: Message) -> Record {
     let header = Header {
         epoch: Epoch(epoch),
         index: EntryIndex(index),
@@ -52,5 +61,5 @@ pub(super) fn sealed(epoch: u64, index: u64, offset: u64, draft: Draft) -> Recor
         is_message: true,
         timing: Timing::default(),
     };
-    Record::seal(P, header, &Body::Message(draft))
+    Record::seal(P, header, &Body::Message(message))
 }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sprawl_core::broker::log::{Body, Record};
+use sprawl_core::broker::log::{Message, Record};
 use sprawl_core::ids::{EntryIndex, Epoch, Offset, PartitionId};
 
 use super::Violations;
@@ -27,6 +27,8 @@ pub(crate) struct LogChecker {
     durable: BTreeMap<PartitionId, DurableMessages>,
     /// The ids of the destroyed messages that a retry has stored again.
     replaced: BTreeSet<String>,
+    /// The sequence numbers of such messages.
+    replaced_numbers: BTreeSet<ProducerSequence>,
     /// The partitions whose ids a restore has taken over, each with the last epoch of the backup.
     taken_over: BTreeMap<PartitionId, Epoch>,
     violations: Violations,
@@ -65,24 +67,22 @@ impl LogChecker {
         }
     }
 
-    /// Records that a fault has destroyed the only copy of an entry, or that it was repaired.
+    /// Records that a fault has destroyed the only copy of an entry, and so all of its messages, or
+    /// that it was repaired.
     pub(crate) fn set_destroyed(
         &mut self,
         partition: PartitionId,
         record: &Record,
         is_destroyed: bool,
     ) {
-        let header = record.header();
-        if !header.is_message {
-            return;
-        }
         let Some(held) = self.durable.get_mut(&partition) else {
             return;
         };
+        let offsets = record.header().offset.0..record.end().0;
         if is_destroyed {
-            held.destroyed.insert(header.offset);
+            held.destroyed.extend(offsets.map(Offset));
         } else {
-            held.destroyed.remove(&header.offset);
+            held.destroyed.retain(|offset| !offsets.contains(&offset.0));
         }
     }
 
@@ -99,13 +99,23 @@ impl LogChecker {
         self.replaced.contains(id)
     }
 
-    /// Checks an entry that has become durable.
-    pub(crate) fn on_durable(&mut self, partition: PartitionId, record: &Record) {
-        let Ok(Body::Message(draft)) = record.body() else {
-            return;
-        };
-        let id = draft.envelope.id.to_string();
-        let offset = record.header().offset;
+    /// Like [`Self::is_replaced`], for a retry that has the same sequence number.
+    pub(super) fn is_number_replaced(&self, number: &ProducerSequence) -> bool {
+        self.replaced_numbers.contains(number)
+    }
+
+    /// Checks the published messages of an entry that has become durable.
+    pub(crate) fn on_durable(&mut self, partition: PartitionId, entry: &Record) {
+        for record in entry.expand(partition).unwrap_or_default() {
+            if let Ok(Some(message)) = record.message() {
+                self.on_durable_message(partition, record.header().offset, &message);
+            }
+        }
+    }
+
+    fn on_durable_message(&mut self, partition: PartitionId, offset: Offset, message: &Message) {
+        let Message { id: Some(id), is_published: true, .. } = message else { return };
+        let id = id.to_string();
         let held = self.durable.entry(partition).or_default();
         if held.ids.get(&id).is_some_and(|first| held.destroyed.contains(first)) {
             held.ids.remove(&id);
@@ -114,10 +124,14 @@ impl LogChecker {
         let next = held.count;
         let before = held.ids.get(&id).copied();
         held.ids.entry(id.clone()).or_insert(offset);
-        let number = draft.envelope.sequence.as_ref().and_then(|sequence| {
+        let number = message.sequence.as_ref().and_then(|sequence| {
             let producer = sequence.producer.to_string();
             let number = sequence.number;
             let number = ProducerSequence { producer, number };
+            if held.numbers.get(&number).is_some_and(|first| held.destroyed.contains(first)) {
+                held.numbers.remove(&number);
+                self.replaced_numbers.insert(number.clone());
+            }
             let before = *held.numbers.entry(number.clone()).or_insert(offset);
             (before != offset).then_some((number, before))
         });
@@ -144,11 +158,13 @@ impl LogChecker {
 
 #[cfg(test)]
 mod tests {
+    use sprawl_core::broker::log::Timing;
+
     use super::*;
-    use crate::invariants::fixtures::{P, draft, sealed};
+    use crate::invariants::fixtures::{P, new_message, pack_of_two, sealed};
 
     fn record(epoch: u64, index: u64, offset: u64, id: &str) -> Record {
-        sealed(epoch, index, offset, draft(id, None, id))
+        sealed(epoch, index, offset, new_message(id, None, id))
     }
 
     fn violations(log: &LogChecker) -> Vec<&'static str> {
@@ -182,6 +198,20 @@ mod tests {
     }
 
     #[test]
+    fn destroyed_pack_takes_all_its_messages_and_no_other() {
+        let mut log = LogChecker::default();
+        for (offset, id) in (0..).zip(["a", "b", "c"]) {
+            log.on_durable(P, &sealed(1, offset + 1, offset, new_message(id, Some(offset), id)));
+        }
+        log.set_destroyed(P, &pack_of_two(Timing::default()), true);
+        assert_eq!(log.destroyed_ids(), ["a", "b"]);
+        log.on_durable(P, &sealed(1, 4, 3, new_message("b", Some(1), "b")));
+        assert_eq!(violations(&log), [""; 0]);
+        log.on_durable(P, &sealed(1, 5, 4, new_message("c", Some(2), "c")));
+        assert_eq!(violations(&log), ["NoDuplicateId", "NumberStandsOnce"]);
+    }
+
+    #[test]
     fn each_invalid_log_violates_its_invariant() {
         let mut log = LogChecker::default();
         log.on_write(P, &record(1, 1, 0, "a"));
@@ -203,8 +233,8 @@ mod tests {
     fn sequence_number_is_stored_once_regardless_of_id() {
         let log = |number| {
             let mut log = LogChecker::default();
-            log.on_durable(P, &sealed(1, 1, 0, draft("a", Some(7), "x")));
-            log.on_durable(P, &sealed(1, 2, 1, draft("b", Some(number), "x")));
+            log.on_durable(P, &sealed(1, 1, 0, new_message("a", Some(7), "x")));
+            log.on_durable(P, &sealed(1, 2, 1, new_message("b", Some(number), "x")));
             violations(&log)
         };
         assert_eq!(log(8), [""; 0]);

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
-use sprawl_core::broker::log::{ExtendedMessage, Header, Record};
+use sprawl_core::broker::log::{Header, Message, Record};
 use sprawl_core::ids::MessageId;
 use sprawl_core::time::WallTime;
 
@@ -35,7 +35,7 @@ pub(crate) enum Side {
 #[derive(Clone, Debug)]
 pub(crate) struct Attempt {
     pub(crate) side: Side,
-    pub(crate) message: ExtendedMessage,
+    pub(crate) message: Message,
     pub(crate) fate: Fate,
 }
 
@@ -107,7 +107,7 @@ impl MirrorHistory {
         self.attempts.insert(id_of(&attempt.message), attempt);
     }
 
-    pub(crate) fn on_acknowledged(&mut self, side: Side, message: &ExtendedMessage, at: Position) {
+    pub(crate) fn on_acknowledged(&mut self, side: Side, message: &Message, at: Position) {
         match side {
             Side::Source => self.on_source_message(at, id_of(message)),
             Side::Target => self.target_acks.push((at, self.is_promotion_requested)),
@@ -348,16 +348,16 @@ impl fmt::Display for PartitionReport {
     }
 }
 
-fn message_of(record: &Record) -> ExtendedMessage {
+fn message_of(record: &Record) -> Message {
     record.message().ok().flatten().unwrap_or_default()
 }
 
-fn id_of(message: &ExtendedMessage) -> String {
+fn id_of(message: &Message) -> String {
     let named = header_of(message, ID_HEADER);
     named.or_else(|| message.id.as_ref().map(MessageId::to_string)).unwrap_or_default()
 }
 
-fn header_of(message: &ExtendedMessage, wanted: &str) -> Option<String> {
+fn header_of(message: &Message, wanted: &str) -> Option<String> {
     let (_, value) = message.headers.iter().find(|(name, _)| name == wanted)?;
     String::from_utf8(value.as_ref()?.to_vec()).ok()
 }
@@ -368,7 +368,7 @@ mod tests {
     use sprawl_core::ids::{EntryIndex, Epoch, Offset};
 
     use super::*;
-    use crate::invariants::fixtures::{HOLDS, P, draft, violations_of};
+    use crate::invariants::fixtures::{HOLDS, P, new_message, violations_of};
 
     const PARTITION: PartitionKey = ("orders", 0);
 
@@ -383,7 +383,11 @@ mod tests {
                 is_message: true,
                 timing: Timing::default(),
             };
-            Record::seal(P, header, &Body::Message(draft(&letter.to_string(), None, "payload")))
+            Record::seal(
+                P,
+                header,
+                &Body::Message(new_message(&letter.to_string(), None, "payload")),
+            )
         };
         let records = log.chars().zip(0..).filter(|(letter, _)| *letter != '.').map(record);
         let records = records.collect();

@@ -21,7 +21,8 @@ pub(crate) fn check_numbers(
         let Some(number) = &message.attributes.sequence else { continue };
         for place in message.sequence_positions() {
             let first = *acknowledged.entry((message.topic, number)).or_insert(place);
-            if first != place {
+            let is_replaced = findings.lock().log.is_number_replaced(number);
+            if first != place && !is_replaced {
                 let detail = format!(
                     "{id} with sequence number {} of producer {} was acknowledged at both {} and \
                      {}",

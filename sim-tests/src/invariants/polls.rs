@@ -84,9 +84,9 @@ pub(crate) fn check_skipped(history: &History, findings: &Findings) {
 /// Checks seeks by time and lookups by id.
 ///
 /// A message stored after the requested time must be at or after the returned offset. A message
-/// with a known offset must be found, unless it had expired or had been removed by then. In a
-/// corrupt topic the start offset may be unknown, so any message eligible for removal by retention
-/// may be missing.
+/// with a known offset must be found, unless it had expired or had been removed by then, or its
+/// lane had begun a later batch (rule D9). In a corrupt topic the start offset may be unknown, so
+/// any message eligible for removal by retention may be missing.
 pub(crate) fn check_seeks(
     history: &History,
     is_corrupt: impl Fn(u32) -> bool,
@@ -121,7 +121,8 @@ pub(crate) fn check_seeks(
             }
             is_removed_by_now && !history.was_retained_after(message.topic, at, *when)
         });
-        if !removed && !may_be_absent(message, *when) {
+        let is_finished = message.finished_ms.is_some_and(|at| at <= *when);
+        if !removed && !is_finished && !may_be_absent(message, *when) {
             let at = wording::optional(message.position().map(wording::position), "no offset");
             let detail = format!("{id} at {at} was not found by a lookup at {when} ms");
             findings.violated("NoSkip", detail);
@@ -220,6 +221,20 @@ mod tests {
         };
         assert_eq!(violations(3_001), ["NoSkip"]);
         assert_eq!(violations(2_900), [""; 0], "the removal may have followed that fetch");
+    }
+
+    #[test]
+    fn generated_id_is_found_until_its_batch_is_finished() {
+        let violations = |finished_ms| {
+            let mut history = history(None);
+            let findings = Findings::default();
+            history.published.values_mut().for_each(|one| one.finished_ms = Some(finished_ms));
+            history.failed_id_lookups.push(("a".to_owned(), 3_000));
+            check_seeks(&history, |_| false, &findings);
+            findings.violations().into_keys().collect::<Vec<_>>()
+        };
+        assert_eq!(violations(3_000), [""; 0]);
+        assert_eq!(violations(3_001), ["NoSkip"]);
     }
 
     #[test]

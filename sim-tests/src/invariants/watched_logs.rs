@@ -87,7 +87,7 @@ impl WatchedLogs {
             if let ShardEffect::Store(store) = effect
                 && let Some(log) = self.in_view(shard, store.partition)
             {
-                store.records.iter().for_each(|record| log.on_stored(record, now));
+                store.records.iter().for_each(|record| log.on_stored(store.partition, record, now));
             }
         }
         for replica in shard.touched() {
@@ -119,11 +119,14 @@ impl WatchedLogs {
 }
 
 impl WatchedLog {
-    fn on_stored(&mut self, record: &Record, now: Duration) {
+    fn on_stored(&mut self, partition: PartitionId, record: &Record, now: Duration) {
         let header = record.header();
         if header.is_message {
             self.stored_at.entry((header.offset, record.end())).or_insert(now);
-            if let Some(expires) = header.timing.expires {
+            // The messages of a pack may differ in their expiry.
+            for message in record.expand(partition).unwrap_or_default() {
+                let header = message.header();
+                let Some(expires) = header.timing.expires else { continue };
                 let expiry = now + Duration::from_millis(expires.0.saturating_sub(header.time.0));
                 let known = self.expiries.entry(header.offset).or_insert(expiry);
                 *known = expiry.min(*known);
@@ -162,16 +165,28 @@ impl WatchedLog {
 
 #[cfg(test)]
 mod tests {
+    use sprawl_core::broker::log::Timing;
+    use sprawl_core::time::WallTime;
+
     use super::*;
-    use crate::invariants::fixtures::{draft, sealed};
+    use crate::invariants::fixtures::{P, new_message, pack_of_two, sealed};
 
     /// Trims a log whose messages 0 and 1 were stored at 1 s and 2 s.
     fn may_trim(mut log: WatchedLog, below: u64, second: u64) -> bool {
         for offset in 0..2 {
-            let record = sealed(1, offset + 1, offset, draft("a", None, "x"));
-            log.on_stored(&record, Duration::from_secs(offset + 1));
+            let record = sealed(1, offset + 1, offset, new_message("a", None, "x"));
+            log.on_stored(P, &record, Duration::from_secs(offset + 1));
         }
         log.trim(Offset(below), Duration::from_secs(second)).is_ok()
+    }
+
+    #[test]
+    fn each_message_of_a_pack_has_its_expiry() {
+        let timing = Timing { expires: Some(WallTime(500)), ..Timing::default() };
+        let mut log = WatchedLog::default();
+        log.on_stored(P, &pack_of_two(timing), Duration::from_secs(1));
+        let expiry = Duration::from_millis(1_500);
+        assert_eq!(Vec::from_iter(log.expiries), [(Offset(0), expiry), (Offset(1), expiry)]);
     }
 
     #[test]

@@ -148,6 +148,7 @@ fn publisher(rng: &mut SimRng, topics: u32) -> PublisherPlan {
         numbered: false,
         renames_percent: 0,
         again_percent: 0,
+        has_lane: false,
         mix: FeatureMix::default(),
     }
 }

@@ -9,7 +9,7 @@ const FIRST_STREAM: u64 = 64;
 /// Adds a feature with random parameters to a plan.
 type Feature = fn(&mut NodePlan, &mut SimRng);
 
-const FEATURES: [Feature; 22] = [
+const FEATURES: [Feature; 23] = [
     |plan, rng| plan.publishers.iter_mut().for_each(|one| one.mix.ttl = usage_percent(rng)),
     |plan, rng| plan.publishers.iter_mut().for_each(|one| one.mix.delay = usage_percent(rng)),
     |plan, rng| plan.publishers.iter_mut().for_each(|one| one.mix.priority = usage_percent(rng)),
@@ -34,6 +34,7 @@ const FEATURES: [Feature; 22] = [
     sequence_numbers,
     compaction,
     outage,
+    lanes,
 ];
 
 /// Enables each feature with a probability of one half.
@@ -143,6 +144,13 @@ fn sequence_numbers(plan: &mut NodePlan, rng: &mut SimRng) {
             one.renames_percent = rng.pick(&[0, 30, 100]);
             one.again_percent = rng.pick(&[0, 2, 10]);
         }
+    }
+}
+
+/// Makes some publishers send their ids in a lane, as the SDKs do.
+fn lanes(plan: &mut NodePlan, rng: &mut SimRng) {
+    for one in &mut plan.publishers {
+        one.has_lane = !one.numbered && !one.light && rng.percent(50);
     }
 }
 

@@ -132,6 +132,9 @@ pub(crate) struct PublisherPlan {
     pub(crate) renames_percent: u64,
     /// Percentage of messages that are resent later with a new id.
     pub(crate) again_percent: u64,
+    /// Whether the ids count as generated, and each request names its batch of a lane (rule D9).
+    #[serde(default)]
+    pub(crate) has_lane: bool,
     pub(crate) mix: FeatureMix,
 }
 

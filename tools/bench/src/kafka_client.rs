@@ -16,7 +16,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::{Decodable, Encodable as _, HeaderVersion, Request, StrBytes};
 use kafka_protocol::records::{Record, RecordBatchDecoder};
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::Message;
 use sprawl_core::ids::Offset;
 use sprawl_core::time::WallTime;
 use sprawl_server_kafka::codec::{BatchWriter, Compression, TimestampType};
@@ -193,7 +193,7 @@ fn record_batch<'a>(
     let mut writer = writer.with_compression(compression);
     for (offset, payload) in (0..).map(Offset).zip(payloads) {
         let payload = Some(Bytes::copy_from_slice(payload.as_bytes()));
-        writer.push(offset, time, &ExtendedMessage { payload, ..ExtendedMessage::default() });
+        writer.push(offset, time, &Message { payload, ..Message::default() });
     }
     Ok(writer.finish(Offset(0)))
 }

@@ -40,7 +40,7 @@ class Routes:
         self.distinct_leaders = frozenset(self._leaders)
         if not self._leaders:
             raise ValueError("the topic has no partitions")
-        if document["routing"] not in ("ranges", "modulo"):
+        if document["routing"] not in ("range", "modulo"):
             raise ValueError("unknown routing")
         self._is_modulo = document["routing"] == "modulo"
         ranges = [] if self._is_modulo else document["ranges"]

@@ -42,7 +42,7 @@ impl TopicRoutes {
         let has_one_leader = leaders.iter().all(|leader| leader == first);
         let routing = match routing.as_str() {
             "modulo" => Routing::Modulo,
-            "ranges" => Routing::Ranges(decode_ranges(&ranges, leaders.len())?),
+            "range" => Routing::Ranges(decode_ranges(&ranges, leaders.len())?),
             _ => return None,
         };
         Some((node, Self { leaders, has_one_leader, routing }))
@@ -117,7 +117,7 @@ mod tests {
         let range = |&(start, partition)| json!({"start": start, "partition": partition});
         let ranges: Vec<_> = ranges.iter().map(range).collect();
         let document =
-            json!({"node": "n1", "routing": "ranges", "leaders": ["n1", "n2"], "ranges": ranges});
+            json!({"node": "n1", "routing": "range", "leaders": ["n1", "n2"], "ranges": ranges});
         TopicRoutes::decode(document.to_string().as_bytes()).map(|(_, routes)| routes)
     }
 

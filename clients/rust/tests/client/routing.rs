@@ -16,7 +16,7 @@ type Handler = fn(&Request) -> Reply;
 
 // With both routings, n1 leads key "21" and id "c", and n2 leads key "foobar" and id "q".
 fn by_ranges(node: &str) -> Value {
-    json!({"node": node, "routing": "ranges", "leaders": ["n2", "n1"], "ranges": [
+    json!({"node": node, "routing": "range", "leaders": ["n2", "n1"], "ranges": [
         {"start": "0000000000000000", "partition": 1},
         {"start": "8000000000000000", "partition": 0},
     ]})

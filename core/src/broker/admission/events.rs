@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-
-use crate::broker::log::{Draft, Envelope, PublishOptions, PublishRequest};
+use crate::broker::log::{Message, PublishOptions, PublishRequest};
 use crate::broker::status::{AdmissionStatus, LoadLevel};
 use crate::ids::Source;
 use crate::time::{Now, Time};
@@ -61,13 +59,11 @@ impl LoadAnnouncer {
         let id = format!("load-{}-{}", self.name, self.count);
         let id = id.parse().expect("digits and hyphens form a valid message id");
         let content_type = Some("application/json".into());
-        let envelope =
-            Envelope { id, key: None, sequence: None, content_type, headers: Vec::new() };
-        let draft = Draft { envelope, payload: Bytes::from(payload) };
+        let message = Message { content_type, ..Message::published(id, payload) };
         let source = Source::NODE;
         let topic = TOPIC.parse().expect("the events topic has a valid name");
         let options = PublishOptions { ttl: Some(EVENT_TTL), ..PublishOptions::default() };
-        Some(PublishRequest { source, topic, draft, options })
+        Some(PublishRequest { source, topic, message, options })
     }
 
     /// The time at which a deferred event is due.

@@ -39,7 +39,7 @@ mod window;
 use std::time::Duration;
 
 pub use fair_queue::FairQueue;
-pub(crate) use queue::{QueuedMessages, QueuedPublishes};
+pub(crate) use queue::QueuedAppends;
 pub use window::AdmissionWindow;
 
 use super::log::PublishRequest;
@@ -88,9 +88,9 @@ impl Admission {
     /// Queues publishes, or returns them with the reason for their rejection.
     pub(crate) fn enqueue(
         &mut self,
-        waiting: QueuedPublishes,
+        waiting: QueuedAppends,
         now: Now,
-    ) -> Result<(), (QueuedPublishes, Refused)> {
+    ) -> Result<(), (QueuedAppends, Refused)> {
         self.window.mark_saturated();
         let clients = self.queue.clients().max(1);
         let rate = self.window.rate();
@@ -98,7 +98,7 @@ impl Admission {
             let rate = rate.unwrap_or(RATE_MIN);
             Duration::from_millis((bytes * client_count) as u64 * 1_000 / rate)
         };
-        let own = self.queue.bytes_of(waiting.messages.source());
+        let own = self.queue.bytes_of(waiting.source());
         let result = if rate.is_some() && drain_time(own, clients) > ADMISSION_WAIT {
             // The publish would time out in the queue, so reject it now. This needs a measured
             // rate: no publish is rejected on the default estimate.
@@ -120,12 +120,12 @@ impl Admission {
     }
 
     /// Dequeues the next publishes, if the window is open.
-    pub(crate) fn next(&mut self, in_flight: usize) -> Option<QueuedPublishes> {
+    pub(crate) fn next(&mut self, in_flight: usize) -> Option<QueuedAppends> {
         if self.window.is_open(in_flight) { self.queue.next() } else { None }
     }
 
     /// Removes queued publishes whose deadline has passed, and returns them with their error.
-    pub(crate) fn pop_expired(&mut self, now: Time) -> Option<(QueuedPublishes, Refused)> {
+    pub(crate) fn pop_expired(&mut self, now: Time) -> Option<(QueuedAppends, Refused)> {
         let waiting = self.queue.pop_expired(now)?;
         Some((waiting, Refused::Busy { retry_after: ADMISSION_WAIT }))
     }

@@ -4,9 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::fair_queue::FairQueue;
-use crate::broker::command::AppendBatch;
-use crate::broker::log::{Envelope, PublishRequest};
-use crate::broker::request::{ProducerBatch, ReplyTo};
+use crate::broker::append::{Append, Content};
 use crate::ids::{PartitionId, Priority, Source};
 use crate::time::Time;
 use crate::zoo::is_planted;
@@ -17,80 +15,34 @@ const OVERHEAD_BYTES: usize = 256;
 /// space. Beyond it, clients that already have publishes queued are rejected.
 const TOPIC_SHARE: usize = 2;
 
-/// The messages of one request to one partition.
+/// Appends of one client to one partition, which are queued together.
 #[derive(Debug)]
-pub(crate) struct QueuedPublishes {
+pub(crate) struct QueuedAppends {
     pub(crate) partition: PartitionId,
-    pub(crate) messages: QueuedMessages,
+    /// At least one.
+    pub(crate) appends: Vec<Append>,
 }
 
-/// The messages of a request, with the receivers of their responses.
-#[derive(Debug)]
-pub(crate) enum QueuedMessages {
-    /// Messages that each get their own response.
-    Separate(Vec<(ReplyTo, PublishRequest)>),
-    /// An atomic batch.
-    Atomic(ReplyTo, Box<AppendBatch>),
-    /// A Kafka producer's batch, which is atomic too.
-    Produced(ReplyTo, Box<ProducerBatch>),
-}
-
-impl QueuedMessages {
-    /// The client that sent the messages.
+impl QueuedAppends {
     pub(crate) fn source(&self) -> Source {
-        match self {
-            Self::Separate(messages) => {
-                messages.first().map_or(Source::NODE, |one| one.1.source.client())
-            }
-            Self::Atomic(_, batch) => batch.source,
-            Self::Produced(_, batch) => batch.source,
-        }
+        self.appends[0].source
     }
 
     /// The number of messages.
     pub(crate) fn count(&self) -> u64 {
-        match self {
-            Self::Separate(messages) => messages.len() as u64,
-            Self::Atomic(_, batch) => batch.messages.len() as u64,
-            Self::Produced(_, batch) => match &batch.pack {
-                Some(pack) => pack.count().into(),
-                None => batch.messages.len() as u64,
-            },
-        }
-    }
-
-    /// The receivers of the responses.
-    pub(crate) fn replies(&self) -> Vec<ReplyTo> {
-        match self {
-            Self::Separate(messages) => messages.iter().map(|(reply, _)| *reply).collect(),
-            Self::Atomic(reply, _) | Self::Produced(reply, ..) => vec![*reply],
-        }
+        self.appends.iter().map(|append| append.content.count()).sum()
     }
 
     fn bytes(&self) -> usize {
-        let of = |(_, submission): &(ReplyTo, PublishRequest)| {
-            let Envelope { headers, .. } = &submission.draft.envelope;
-            let headers = headers.iter().map(|(name, value)| name.len() + value.len());
-            submission.draft.payload.len() + headers.sum::<usize>() + OVERHEAD_BYTES
+        let of = |append: &Append| match &append.content {
+            Content::Records(pack) => pack.stored_bytes() + OVERHEAD_BYTES,
+            content => content.messages().iter().map(|one| one.bytes() + OVERHEAD_BYTES).sum(),
         };
-        match self {
-            Self::Separate(messages) => messages.iter().map(of).sum(),
-            Self::Atomic(_, batch) => batch.bytes() + batch.messages.len() * OVERHEAD_BYTES,
-            Self::Produced(_, batch) => match &batch.pack {
-                Some(pack) => pack.stored_bytes() + OVERHEAD_BYTES,
-                None => batch.bytes() + batch.messages.len() * OVERHEAD_BYTES,
-            },
-        }
+        self.appends.iter().map(of).sum()
     }
 
     fn priority(&self) -> Priority {
-        match self {
-            Self::Separate(messages) => {
-                let all = messages.iter().map(|(_, submission)| submission.options.priority);
-                all.max().unwrap_or_default()
-            }
-            Self::Atomic(..) | Self::Produced(..) => Priority::NORMAL,
-        }
+        self.appends.iter().map(|append| append.content.priority()).max().unwrap_or_default()
     }
 }
 
@@ -111,7 +63,7 @@ struct QueueEntry {
     bytes: usize,
     /// The time at which the entry expires.
     deadline: Time,
-    waiting: QueuedPublishes,
+    waiting: QueuedAppends,
 }
 
 /// The queued publishes of one client.
@@ -155,16 +107,16 @@ impl AdmissionQueue {
     /// publishes of any size.
     pub(super) fn push(
         &mut self,
-        waiting: QueuedPublishes,
+        waiting: QueuedAppends,
         deadline: Time,
-    ) -> Result<(), (QueuedPublishes, QueueLimit)> {
-        let bytes = waiting.messages.bytes();
+    ) -> Result<(), (QueuedAppends, QueueLimit)> {
+        let bytes = waiting.bytes();
         if let Some(full) = self.exceeded_limit(&waiting, bytes)
             && !is_planted("lobby-without-bound")
         {
             return Err((waiting, full));
         }
-        let from = waiting.messages.source();
+        let from = waiting.source();
         let partition = waiting.partition;
         let client = self.clients.entry(from).or_default();
         client.bytes += bytes;
@@ -184,12 +136,12 @@ impl AdmissionQueue {
     /// The limit that queueing another `bytes` would exceed, if any. A client's share is twice the
     /// free space for high priority, the free space for normal priority, and half of it for low
     /// priority.
-    fn exceeded_limit(&self, waiting: &QueuedPublishes, bytes: usize) -> Option<QueueLimit> {
+    fn exceeded_limit(&self, waiting: &QueuedAppends, bytes: usize) -> Option<QueueLimit> {
         if self.bytes == 0 {
             return None;
         }
         let free = self.capacity.saturating_sub(self.bytes);
-        let share = match waiting.messages.priority().cmp(&Priority::NORMAL) {
+        let share = match waiting.priority().cmp(&Priority::NORMAL) {
             std::cmp::Ordering::Less => free / 2,
             std::cmp::Ordering::Equal => free,
             std::cmp::Ordering::Greater => free * 2,
@@ -197,7 +149,7 @@ impl AdmissionQueue {
         if is_planted("lobby-without-shares") {
             return (bytes > free).then_some(QueueLimit::Node(self.bytes));
         }
-        let client = self.bytes_of(waiting.messages.source());
+        let client = self.bytes_of(waiting.source());
         let topic = self.partitions.get(&waiting.partition).copied().unwrap_or_default();
         if client > 0 && client + bytes > share {
             Some(QueueLimit::Client(client))
@@ -211,7 +163,7 @@ impl AdmissionQueue {
     }
 
     /// Dequeues the next publishes in fair order.
-    pub(super) fn next(&mut self) -> Option<QueuedPublishes> {
+    pub(super) fn next(&mut self) -> Option<QueuedAppends> {
         let from = self.schedule.next()?;
         let client = self.clients.get(&from).expect("a scheduled client has queued publishes");
         let partition = client.schedule.next().expect("a queued client has a scheduled partition");
@@ -219,13 +171,13 @@ impl AdmissionQueue {
     }
 
     /// Removes an entry whose deadline has passed, without charging it to the client's share.
-    pub(super) fn pop_expired(&mut self, now: Time) -> Option<QueuedPublishes> {
+    pub(super) fn pop_expired(&mut self, now: Time) -> Option<QueuedAppends> {
         let &(_, _, from, partition) = self.deadlines.first().filter(|first| first.0 <= now)?;
         Some(self.take(from, partition, false))
     }
 
     /// Removes a client's first entry for a partition.
-    fn take(&mut self, from: Source, partition: PartitionId, is_charged: bool) -> QueuedPublishes {
+    fn take(&mut self, from: Source, partition: PartitionId, is_charged: bool) -> QueuedAppends {
         let client = self.clients.get_mut(&from).expect("the client has queued publishes");
         let queue =
             client.queues.get_mut(&partition).expect("the client has a queue for the partition");
@@ -311,27 +263,23 @@ impl AdmissionQueue {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
-    use crate::broker::log::{Draft, PublishOptions};
+    use crate::broker::log::{Message, PublishOptions, PublishRequest};
+    use crate::broker::request::ReplyTo;
     use crate::ids::RequestId;
 
     const ROOM: usize = 1 << 20;
     const LATER: Time = Time(1_000);
 
-    fn waiting(from: u64, partition: u64, number: u64, priority: Priority) -> QueuedPublishes {
-        let id = format!("{from}-{number}").parse().expect("a valid id");
-        let envelope =
-            Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
-        let payload = Bytes::from(vec![0; 1_024 - OVERHEAD_BYTES]);
-        let draft = Draft { envelope, payload };
+    fn waiting(from: u64, partition: u64, number: u64, priority: Priority) -> QueuedAppends {
+        let id = format!("{from}-{number}");
+        let payload = vec![0; 1_024 - OVERHEAD_BYTES - id.len()];
+        let message = Message::published(id.parse().expect("a valid id"), payload);
         let options = PublishOptions { priority, ..PublishOptions::default() };
         let topic = "topic".parse().expect("a valid name");
-        let submission = PublishRequest { source: Source(from), topic, draft, options };
-        let messages =
-            QueuedMessages::Separate(vec![(ReplyTo::Client(RequestId(number)), submission)]);
-        QueuedPublishes { partition: PartitionId(partition), messages }
+        let request = PublishRequest { source: Source(from), topic, message, options };
+        let appends = vec![Append::of_publish(ReplyTo::Client(RequestId(number)), request)];
+        QueuedAppends { partition: PartitionId(partition), appends }
     }
 
     /// Queues publishes until one is rejected. Returns the number queued and the limit reached.
@@ -416,12 +364,7 @@ mod tests {
                 .expect("the queue has space");
         }
         let order: Vec<String> = std::iter::from_fn(|| queue.next())
-            .map(|one| match one.messages {
-                QueuedMessages::Separate(all) => all[0].1.draft.envelope.id.to_string(),
-                QueuedMessages::Atomic(..) | QueuedMessages::Produced(..) => {
-                    panic!("no batch was queued")
-                }
-            })
+            .filter_map(|one| Some(one.appends[0].content.messages()[0].id.as_ref()?.to_string()))
             .collect();
         let first: Vec<&str> = order.iter().take(8).map(|id| &id[..1]).collect();
         assert_eq!(first.iter().filter(|from| **from == "1").count(), 4, "{order:?}");

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::broker::log::{
-    AppendOptions, ExtendedMessage, PACK_MESSAGE_BYTES_MAX, PAYLOAD_BYTES_MAX, RedriveConditions,
+    AppendOptions, Message, PACK_MESSAGE_BYTES_MAX, PAYLOAD_BYTES_MAX, RedriveConditions,
     WriterSequence,
 };
 use crate::error::AppendError;
@@ -28,7 +28,7 @@ pub struct AppendBatch {
     pub source: Source,
     /// The messages; at least one.
     #[serde(with = "tagged::compact")]
-    pub messages: Vec<ExtendedMessage>,
+    pub messages: Vec<Message>,
     /// The writer and the sequence number of the first message. It makes the append idempotent.
     pub writer: Option<WriterSequence>,
     /// If set, the batch is stored only if its first message gets this offset.
@@ -55,7 +55,7 @@ pub struct Appended {
 impl AppendBatch {
     /// A batch without a writer, conditions or options.
     #[must_use]
-    pub fn new(source: Source, messages: Vec<ExtendedMessage>) -> Self {
+    pub fn new(source: Source, messages: Vec<Message>) -> Self {
         Self {
             source,
             messages,
@@ -70,7 +70,7 @@ impl AppendBatch {
     /// The size that counts towards [`APPEND_BATCH_BYTES_MAX`].
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.messages.iter().map(ExtendedMessage::bytes).sum()
+        self.messages.iter().map(Message::bytes).sum()
     }
 
     /// Checks a batch of new messages. Unlike [`Self::validate`], it allows no headroom, so that
@@ -118,6 +118,12 @@ impl AppendBatch {
         }
     }
 
+    /// Whether a message has an option that nodes cannot send at feature level 10.
+    pub(super) fn needs_level_11(&self) -> bool {
+        let only_ttl = |it: &AppendOptions| AppendOptions { ttl: it.ttl, ..Default::default() };
+        self.options.iter().any(|options| *options != only_ttl(options))
+    }
+
     /// Whether the partition recognizes a retry: by the writer, or else by the ids of all messages.
     pub(crate) fn is_idempotent(&self) -> bool {
         self.writer.is_some() || self.messages.iter().all(|message| message.id.is_some())
@@ -125,7 +131,7 @@ impl AppendBatch {
 }
 
 /// Whether a batch is one message that fits an entry, and that fits a batch without its payload.
-pub(crate) fn is_one_large_payload(messages: &[ExtendedMessage], headroom: usize) -> bool {
+pub(crate) fn is_one_large_payload(messages: &[Message], headroom: usize) -> bool {
     let [message] = messages else { return false };
     let bytes = message.bytes();
     let payload = message.payload.as_ref().map_or(0, |it| it.len());

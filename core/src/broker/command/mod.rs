@@ -187,12 +187,9 @@ impl Command {
 impl Versioned for Command {
     fn level(&self) -> u32 {
         match self {
-            Self::Range(RangeCommand::ReadContents) | Self::Marker { peer: Some(_), .. } => {
-                SAFE_DEFAULTS_LEVEL
-            }
-            Self::Append(batch) if batch.options.iter().any(|it| it.tombstone_copy.is_some()) => {
-                SAFE_DEFAULTS_LEVEL
-            }
+            Self::Range(RangeCommand::ReadContents | RangeCommand::InheritLanes(..))
+            | Self::Marker { peer: Some(_), .. } => SAFE_DEFAULTS_LEVEL,
+            Self::Append(batch) if batch.needs_level_11() => SAFE_DEFAULTS_LEVEL,
             Self::Append(_)
             | Self::Cursor(_)
             | Self::Range(_)

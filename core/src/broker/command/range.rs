@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::broker::log::{BarrierList, Cession, Inheritance};
+use crate::broker::log::{BarrierList, Cession, Inheritance, MovedId, MovedLane};
 use crate::cluster::layout::Transfer;
 use crate::ids::{ChangeIndex, NAME_BYTES_MAX, Offset, SubscriptionId};
 use crate::wire::tagged::compact;
@@ -29,6 +29,8 @@ pub enum RangeCommand {
     /// A node asks whether it must search the partition for a deleted key (rule V13). The leader
     /// confirms that it still leads.
     ReadContents,
+    /// The donor sends some of the lanes of its writers (rule D9). Needs feature level 11.
+    InheritLanes(Transfer, #[serde(with = "compact")] Vec<MovedLane>),
 }
 
 /// The result of a [`RangeCommand`].
@@ -65,6 +67,9 @@ impl RangeCommand {
             | Self::ReadContents => 0,
             Self::CopyBarriers(_, list) => list.bytes(),
             Self::Inherit(_, inheritance) => inheritance.bytes(),
+            Self::InheritLanes(_, lanes) => {
+                lanes.iter().map(MovedLane::weight).sum::<usize>() * size_of::<MovedId>()
+            }
             Self::Passed(_, subscriptions) => subscriptions.len() * NAME_BYTES_MAX,
         }
     }

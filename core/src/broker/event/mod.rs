@@ -258,6 +258,7 @@ pub enum ShardEffect {
 
 /// A message between shards of one node.
 #[derive(Clone, Debug, Hash)]
+#[expect(clippy::large_enum_variant, reason = "most requests are publishes")]
 pub enum Message {
     /// Forwards a request to the shard that owns it, which responds with `Answer`.
     Forward {

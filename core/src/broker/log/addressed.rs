@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use super::entry::Body;
+use super::message::Message;
 use crate::ids::{IdHash, MessageId, Offset, SubscriptionId};
 
 /// The header with the only consumer that receives a redriven message: the id of a subscription,
@@ -53,18 +53,12 @@ pub(crate) fn is_copy_id_text(id: &str) -> bool {
 }
 
 /// Returns the only consumer for which a message is meant, if it is such a copy.
-pub(crate) fn recipient_in(body: &Body) -> Option<&str> {
-    match body {
-        Body::Message(draft) if is_copy_id(Some(&draft.envelope.id)) => {
-            let found = draft.envelope.headers.iter().find(|(name, _)| name == REDRIVEN_TO);
-            found.map(|(_, value)| value.as_str())
-        }
-        Body::Extended(message, _) if is_copy_id(message.id.as_ref()) => {
-            let (_, value) = message.headers.iter().find(|(name, _)| name == REDRIVEN_TO)?;
-            str::from_utf8(value.as_deref()?).ok()
-        }
-        Body::Message(_) | Body::Extended(..) | Body::Note(_) => None,
+pub(crate) fn recipient_in(message: &Message) -> Option<&str> {
+    if !is_copy_id(message.id.as_ref()) {
+        return None;
     }
+    let (_, value) = message.headers.iter().find(|(name, _)| name == REDRIVEN_TO)?;
+    str::from_utf8(value.as_deref()?).ok()
 }
 
 impl AddressedCopies {

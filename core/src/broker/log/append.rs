@@ -11,14 +11,11 @@
 use std::cmp::Ordering;
 use std::time::Duration;
 
-use bytes::BytesMut;
-
 use super::compaction_round::NewBlock;
 use super::control::ControlRecord;
-use super::delta::{DeltaKind, StateDelta};
-use super::draft::PublishOptions;
+use super::delta::StateDelta;
 use super::entry::{Body, Header, Record, Timing};
-use super::message::{AppendOptions, BatchPosition, ExtendedMessage, WriterBatch};
+use super::message::{AppendOptions, WriterBatch};
 use super::producers::LatestSequence;
 use super::survivor_block::compress_block;
 use super::survivors::CompactionRecord;
@@ -61,7 +58,7 @@ impl Replica {
             .map_or(DedupStatus::New, |&offset| DedupStatus::Uncommitted(offset))
     }
 
-    /// Whether a message with this id would be a duplicate.
+    /// Whether the dedup window or an uncommitted entry has this id.
     #[must_use]
     pub fn remembers(&self, id: IdHash) -> bool {
         self.find(id) != DedupStatus::New
@@ -153,51 +150,21 @@ impl Replica {
         }
     }
 
-    /// Appends an atomic batch in memory; it is not durable yet. Each message comes with the hash
-    /// of its id, and has the options at its position, if any. The caller must write the returned
-    /// entries together (rule A1).
-    ///
-    /// # Panics
-    ///
-    /// Panics if this replica is not the leader.
-    pub fn append_batch(
-        &mut self,
-        messages: Vec<(ExtendedMessage, Option<IdHash>)>,
-        options: &[AppendOptions],
-        mut writer: Option<WriterBatch>,
-        topic_ttl: Option<Duration>,
-        now: WallTime,
-    ) -> Vec<Record> {
-        let count = messages.len();
-        let mut buffer = BytesMut::new();
-        let mut records = Vec::with_capacity(count);
-        for (at, (mut message, id)) in messages.into_iter().enumerate() {
-            let own = options.get(at).copied().unwrap_or_default();
-            message.tombstone_copy = own.tombstone_copy;
-            let ttl = own.ttl.or(topic_ttl);
-            let timing = self.timing(&PublishOptions::default(), ttl, now);
-            let offset = self.log_end();
-            let position = if records.len() + 1 < count {
-                BatchPosition::Continued
-            } else {
-                if let Some(batch) = &writer {
-                    self.track_writer(batch, offset);
-                }
-                BatchPosition::Last(writer.take().map(Box::new))
-            };
-            let kind = DeltaKind::Message(id, timing, None);
-            records.push(self.append(&Body::Extended(message, position), kind, now, &mut buffer));
-            if let Some(id) = id {
-                self.uncommitted_ids.push(id, offset);
-            }
+    /// Records the id and the sequence number of an uncommitted message. A mirror's copies are not
+    /// deduplicated, so an id may repeat; it then refers to its latest message.
+    pub(super) fn track_id(&mut self, id: IdHash, sequence: Option<&Sequence>, offset: Offset) {
+        if let Some(known) = self.uncommitted_ids.push(id, offset) {
+            *known = offset;
         }
-        records
+        if let Some(sequence) = sequence {
+            self.uncommitted_sequences.insert(sequence, offset);
+        }
     }
 
     /// The timing of the next message.
     pub(crate) fn timing(
         &self,
-        options: &PublishOptions,
+        options: &AppendOptions,
         ttl: Option<Duration>,
         now: WallTime,
     ) -> Timing {
@@ -212,8 +179,9 @@ impl Replica {
     ///
     /// Panics if this replica is not the leader.
     pub fn append_note(&mut self, note: ControlRecord, now: WallTime) -> Record {
-        let kind = DeltaKind::Control(note.clone());
-        self.append(&Body::Note(note), kind, now, &mut BytesMut::new())
+        let record = Record::seal(self.id, self.next_header(None, now), &Body::Note(note.clone()));
+        self.push_entry(&record, StateDelta::of_control(&record, note));
+        record
     }
 
     /// Appends a block of survivors in memory, with its payload; it is not durable yet.
@@ -228,35 +196,10 @@ impl Replica {
             payload = compress_block(payload);
             summary.bytes = payload.len() as u32;
         }
-        let id = self.id;
         let note = ControlRecord::Compaction(Box::new(record));
-        let kind = DeltaKind::Control(note.clone());
-        let body = Body::Note(note);
-        let seal = |header| Record::seal(id, header, &body).with_payload(id, &payload);
-        self.append_sealed(&body, kind, now, seal)
-    }
-
-    pub(super) fn append(
-        &mut self,
-        body: &Body,
-        kind: DeltaKind,
-        now: WallTime,
-        buffer: &mut BytesMut,
-    ) -> Record {
-        let id = self.id;
-        self.append_sealed(body, kind, now, |header| Record::seal_in(buffer, id, header, body))
-    }
-
-    fn append_sealed(
-        &mut self,
-        body: &Body,
-        kind: DeltaKind,
-        now: WallTime,
-        seal: impl FnOnce(Header) -> Record,
-    ) -> Record {
-        let timing = if let DeltaKind::Message(_, timing, _) = kind { Some(timing) } else { None };
-        let record = seal(self.next_header(timing, now));
-        self.push_entry(&record, StateDelta::of(&record, kind, body));
+        let bare = Record::seal(self.id, self.next_header(None, now), &Body::Note(note.clone()));
+        let record = bare.with_payload(self.id, &payload);
+        self.push_entry(&record, StateDelta::of_control(&record, note));
         record
     }
 

@@ -10,8 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::draft::{Draft, Envelope};
+use super::control::ControlRecord;
 use super::entry::{Body, Header, Record, Timing};
+use super::frame::Envelope;
+use super::message::Message;
 use super::range_set::RangeSet;
 use crate::ids::{EntryIndex, Epoch, Offset, PartitionId, Priority};
 use crate::small_limits::Limit;
@@ -23,9 +25,10 @@ pub const CARRIED_BYTES_MAX: Limit<usize> =
 /// Minimum bytes charged per carried message, which bounds the number of carried messages.
 const MESSAGE_BYTES_MIN: usize = 512;
 
-/// A copy of a delayed message, with its position in the log.
+/// A copy of a delayed message, with its position in the log. This is a stored form. Release 0.3.0
+/// can delay only published messages, and so stores a bare [`Envelope`] as the frame.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct CarriedMessage {
+pub struct CarriedMessage<F = CarriedFrame> {
     epoch: Epoch,
     index: EntryIndex,
     offset: Offset,
@@ -33,47 +36,93 @@ pub struct CarriedMessage {
     due: WallTime,
     expires: Option<WallTime>,
     priority: Priority,
-    envelope: Envelope,
+    frame: F,
     payload: Bytes,
+}
+
+/// A carried message without the bytes of its payload. This is a stored form.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum CarriedFrame {
+    /// A published message.
+    Published(Envelope),
+    /// Any other message. Its payload is null or empty.
+    Appended(Message),
+}
+
+impl ControlRecord {
+    /// Builds a trim that carries these messages, in the oldest form that can hold them.
+    #[must_use]
+    pub fn trim_carrying(
+        below: Offset,
+        carried: Vec<CarriedMessage>,
+        dropped: Vec<Offset>,
+    ) -> Self {
+        match carried.iter().map(CarriedMessage::published).collect() {
+            Some(carried) => Self::TrimCarrying { below, carried, dropped },
+            None => Self::TrimCarryingAppended { below, carried, dropped },
+        }
+    }
+}
+
+impl From<CarriedMessage<Envelope>> for CarriedMessage {
+    fn from(message: CarriedMessage<Envelope>) -> Self {
+        message.with_frame(CarriedFrame::Published(message.frame.clone()))
+    }
+}
+
+impl<F> CarriedMessage<F> {
+    fn with_frame<G>(&self, frame: G) -> CarriedMessage<G> {
+        let Self { epoch, index, offset, time, due, expires, priority, .. } = *self;
+        let payload = self.payload.clone();
+        CarriedMessage { epoch, index, offset, time, due, expires, priority, frame, payload }
+    }
 }
 
 impl CarriedMessage {
     /// Copies a message. The copy shares no memory with the entries that were read with it.
     #[must_use]
-    pub fn new(header: &Header, draft: Draft) -> Self {
+    pub fn new(header: &Header, mut message: Message) -> Self {
         let Header { epoch, index, offset, time, timing, .. } = *header;
         let Timing { due, expires, priority } = timing;
-        Self {
-            epoch,
-            index,
-            offset,
-            time,
-            due,
-            expires,
-            priority,
-            envelope: draft.envelope,
-            payload: Bytes::copy_from_slice(&draft.payload),
-        }
+        let payload = Bytes::copy_from_slice(message.payload_bytes());
+        message.payload = message.payload.map(|_| Bytes::new());
+        let frame = match Envelope::of(&message) {
+            Some(envelope) => CarriedFrame::Published(envelope),
+            None => CarriedFrame::Appended(message),
+        };
+        Self { epoch, index, offset, time, due, expires, priority, frame, payload }
+    }
+
+    /// The message in the form of release 0.3.0, if it was published.
+    pub(super) fn published(&self) -> Option<CarriedMessage<Envelope>> {
+        let CarriedFrame::Published(envelope) = &self.frame else { return None };
+        Some(self.with_frame(envelope.clone()))
     }
 
     /// The size that the message counts towards [`CARRIED_BYTES_MAX`].
     pub(crate) fn bytes(&self) -> usize {
-        self.draft().estimated_size().max(MESSAGE_BYTES_MIN)
+        self.message().estimated_size().max(MESSAGE_BYTES_MIN)
     }
 
     pub(super) fn offset(&self) -> Offset {
         self.offset
     }
 
-    fn draft(&self) -> Draft {
-        Draft { envelope: self.envelope.clone(), payload: self.payload.clone() }
+    fn message(&self) -> Message {
+        let payload = self.payload.clone();
+        match self.frame.clone() {
+            CarriedFrame::Published(envelope) => envelope.into_message(payload),
+            CarriedFrame::Appended(frame) => {
+                Message { payload: frame.payload.and(Some(payload)), ..frame }
+            }
+        }
     }
 
     fn record(&self, partition: PartitionId) -> Record {
         let Self { epoch, index, offset, time, due, expires, priority, .. } = *self;
         let timing = Timing { due, expires, priority };
         let header = Header { epoch, index, offset, time, is_message: true, timing };
-        Record::seal(partition, header, &Body::Message(self.draft()))
+        Record::seal(partition, header, &Body::Message(self.message()))
     }
 }
 

@@ -34,6 +34,8 @@ use super::create_times::CreateTimes;
 use super::cursor::Cursor;
 use super::dedup::DedupWindow;
 use super::epoch_cache::LeaderEpochCache;
+use super::frame::Envelope;
+use super::lanes::Lanes;
 use super::producers::{LatestSequence, PRODUCERS_MAX, Producers};
 use super::ranges::RangeState;
 use super::remote::RemoteLog;
@@ -91,14 +93,19 @@ const TRANSACTION_PEERS_PART: u32 = 35;
 /// feature level 11 on.
 const LOST_IDS_PART: u32 = 37;
 
+/// The tag of the part that holds the lanes of writers. Only entries of level 11 create it.
+const LANES_PART: u32 = 39;
+
 /// The tag of the part that holds the transactions.
 const TRANSACTIONS_PART: u32 = 21;
 
 /// The tag of the part that holds the index of create times.
 const CREATE_TIMES_PART: u32 = 22;
 
-/// The tag of the part that holds the carried messages.
+/// The tag of the part that holds the carried messages, if all of them were published.
 const CARRIED_PART: u32 = 15;
+/// The tag of the part that holds them otherwise. Only records of level 11 create it.
+const CARRIED_APPENDED_PART: u32 = 41;
 /// The tag of the part that holds the writer table.
 const WRITERS_PART: u32 = 17;
 /// The tag of the part that holds the state of key range moves.
@@ -272,6 +279,9 @@ impl State {
         if !self.writers.is_empty() {
             parts.insert(WRITERS_PART, wire::encode_state(self.writers.stored()).into());
         }
+        if !self.lanes.is_empty() && !is_planted("lanes-not-rebuilt") {
+            parts.insert(LANES_PART, wire::encode_state(&self.lanes.to_stored()).into());
+        }
         super::cursor_change::pack(&self.cursors, &mut parts);
         super::committed_offset::pack(&self.cursors, &mut parts);
         if !self.transactions.is_empty() && !is_planted("transactions-not-rebuilt") {
@@ -289,7 +299,12 @@ impl State {
         }
         if !self.carried.is_empty() {
             let messages: Vec<&CarriedMessage> = self.carried.messages().collect();
-            parts.insert(CARRIED_PART, wire::encode_state(&messages).into());
+            match messages.iter().map(|one| one.published()).collect::<Option<Vec<_>>>() {
+                Some(published) => {
+                    parts.insert(CARRIED_PART, wire::encode_state(&published).into())
+                }
+                None => parts.insert(CARRIED_APPENDED_PART, wire::encode_state(&messages).into()),
+            };
         }
         if let Some(saved) = self.dedup.saved(self.applied.next()) {
             parts.insert(SAVED_IDS_PART, wire::encode_state(&saved).into());
@@ -360,6 +375,7 @@ impl State {
             cursors: stored.cursors,
             dedup: DedupWindow::restore(take(&mut parts, SAVED_IDS_PART)?, stored.time)
                 .with_lists(take(&mut parts, ID_LISTS_PART)?),
+            lanes: take_lanes(&mut parts)?,
             lost_ids: take(&mut parts, LOST_IDS_PART)?,
             producers: Producers::from_stored(stored.producers),
             writers,
@@ -406,15 +422,21 @@ fn take<T: serde::de::DeserializeOwned>(
 }
 
 fn take_carried(parts: &mut Parts, start: Offset) -> Result<Carried, BadCheckpoint> {
+    let published: Vec<CarriedMessage<Envelope>> = take(parts, CARRIED_PART)?.unwrap_or_default();
+    let any: Vec<CarriedMessage> = take(parts, CARRIED_APPENDED_PART)?.unwrap_or_default();
     let mut carried = Carried::default();
-    if let Some(part) = parts.remove(&CARRIED_PART) {
-        let messages: Vec<CarriedMessage> = wire::decode_state(&part)?;
-        if messages.iter().any(|message| message.offset() >= start) {
+    for message in published.into_iter().map(CarriedMessage::from).chain(any) {
+        if message.offset() >= start {
             return Err(BadCheckpoint::Inconsistent("a carried message is in the log".into()));
         }
-        messages.into_iter().for_each(|message| carried.insert(message));
+        carried.insert(message);
     }
     Ok(carried)
+}
+
+fn take_lanes(parts: &mut Parts) -> Result<Lanes, BadCheckpoint> {
+    let Some(stored) = take(parts, LANES_PART)? else { return Ok(Lanes::default()) };
+    Lanes::from_stored(stored).map_err(BadCheckpoint::Inconsistent)
 }
 
 fn take_ranges(parts: &mut Parts, end: Offset) -> Result<RangeState, BadCheckpoint> {

@@ -207,7 +207,7 @@ pub(super) mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::broker::log::{Body, Draft, Envelope, Header, Timing};
+    use crate::broker::log::{Body, Header, Message, Timing};
     use crate::ids::{EntryIndex, Epoch, PartitionId, Priority};
 
     pub(crate) fn message(offset: u64, key: &str, payload: &'static str, timing: Timing) -> Record {
@@ -219,17 +219,10 @@ pub(super) mod tests {
             is_message: true,
             timing,
         };
-        let id = format!("m{offset}");
-        let key = Some(key).filter(|key| !key.is_empty());
-        let envelope = Envelope {
-            id: id.parse().expect("an id"),
-            key: key.map(str::to_owned),
-            sequence: None,
-            content_type: None,
-            headers: Vec::new(),
-        };
-        let payload = Bytes::from_static(payload.as_bytes());
-        Record::seal(PartitionId(1), header, &Body::Message(Draft { envelope, payload }))
+        let id = format!("m{offset}").parse().expect("an id");
+        let key = (!key.is_empty()).then(|| Bytes::from(key.to_owned()));
+        let message = Message { key, ..Message::published(id, payload) };
+        Record::seal(PartitionId(1), header, &Body::Message(message))
     }
 
     /// The offsets that survive compaction.

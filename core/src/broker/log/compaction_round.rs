@@ -272,10 +272,7 @@ impl CompactionRound {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::broker::log::{
-        BatchPosition, Body, ControlRecord, Draft, Envelope, ExtendedMessage, Timing,
-        read_survivors,
-    };
+    use crate::broker::log::{Body, ControlRecord, Message, Timing, read_survivors};
     use crate::ids::{EntryIndex, Epoch, PartitionId};
 
     const PARTITION: PartitionId = PartitionId(1);
@@ -294,14 +291,9 @@ mod tests {
     }
 
     fn message(offset: u64, key: &str) -> Record {
-        let envelope = Envelope {
-            id: "id".parse().expect("an id"),
-            key: Some(key.to_owned()),
-            sequence: None,
-            content_type: None,
-            headers: vec![],
-        };
-        let body = Body::Message(Draft { envelope, payload: "value".into() });
+        let mut message = Message::published("id".parse().expect("an id"), "value");
+        message.key = Some(key.to_owned().into());
+        let body = Body::Message(message);
         Record::seal(PARTITION, header(offset, true), &body)
     }
 
@@ -312,9 +304,9 @@ mod tests {
         let seal = |(offset, (index, key))| {
             let key = Some(vec![key].into());
             let payload = Some(vec![0; BLOCK_BYTES.normal()].into());
-            let message = ExtendedMessage { key, payload, ..ExtendedMessage::default() };
+            let message = Message { key, payload, ..Message::default() };
             let header = Header { index: EntryIndex(index), ..header(offset, true) };
-            Record::seal(PARTITION, header, &Body::Extended(message, BatchPosition::Last(None)))
+            Record::seal(PARTITION, header, &Body::Message(message))
         };
         let log: Vec<Record> = (0..).zip(keys).map(seal).collect();
         let state = State::default();

@@ -7,7 +7,7 @@ use super::id_list::DedupRecord;
 use super::ranges::RangeRecord;
 use super::survivors::CompactionRecord;
 use super::transactions::TransactionMarker;
-use super::{CarriedMessage, CursorChange, LeaseChange, Segment};
+use super::{CarriedMessage, CursorChange, Envelope, LeaseChange, Segment};
 use crate::ids::{
     Boot, ChangeIndex, DiskId, EntryIndex, Epoch, KafkaProducer, Offset, PartitionId,
     SubscriptionId,
@@ -83,7 +83,7 @@ pub enum ControlRecord {
         /// The first offset that stays in the log.
         below: Offset,
         /// Delayed messages below `below`, which move from the log into the partition's state.
-        carried: Vec<CarriedMessage>,
+        carried: Vec<CarriedMessage<Envelope>>,
         /// Delayed messages to remove: carried ones that have expired, and superseded ones.
         dropped: Vec<Offset>,
     },
@@ -150,6 +150,15 @@ pub enum ControlRecord {
         /// The next of the transaction's partitions.
         peer: PartitionId,
     },
+    /// A `TrimCarrying` with messages that were not published.
+    TrimCarryingAppended {
+        /// The first offset that stays in the log.
+        below: Offset,
+        /// Delayed messages below `below`, which move from the log into the partition's state.
+        carried: Vec<CarriedMessage>,
+        /// Delayed messages to remove.
+        dropped: Vec<Offset>,
+    },
 }
 
 impl ControlRecord {
@@ -184,7 +193,15 @@ impl ControlRecord {
 impl Versioned for ControlRecord {
     fn level(&self) -> u32 {
         match self {
-            Self::TransactionPeer { .. } | Self::TrimEntries { .. } => SAFE_DEFAULTS_LEVEL,
+            Self::TransactionPeer { .. }
+            | Self::TrimEntries { .. }
+            | Self::TrimCarryingAppended { .. } => SAFE_DEFAULTS_LEVEL,
+            Self::Range(record) if matches!(**record, RangeRecord::InheritedLanes(_)) => {
+                SAFE_DEFAULTS_LEVEL
+            }
+            Self::Dedup(record) if matches!(**record, DedupRecord::LanesEvicted { .. }) => {
+                SAFE_DEFAULTS_LEVEL
+            }
             Self::Start { .. }
             | Self::CursorFixed { .. }
             | Self::CursorDropped { .. }

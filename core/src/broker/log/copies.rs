@@ -2,26 +2,24 @@
 
 use std::ops::Range;
 
-use bytes::BytesMut;
-
 use super::control::ControlRecord;
-use super::delta::DeltaKind;
-use super::entry::{BadEntry, Body, Header, Record, Timing};
-use super::message::{BatchPosition, ExtendedMessage};
-use super::{PACK_MESSAGES_MAX, Pack, Packing, Replica};
+use super::entry::{BadEntry, Header, Record, Timing};
+use super::message::Message;
+use super::{PACK_MESSAGES_MAX, Pack, Packing, Replica, Run, Staged};
 use crate::cluster::time::is_far_ahead;
-use crate::ids::{IdHash, MessageId, Offset, PartitionId};
+use crate::ids::{MessageId, Offset, PartitionId};
+use crate::level::{SAFE_DEFAULTS_LEVEL, Versioned as _};
 use crate::time::WallTime;
 use crate::zoo::is_planted;
 
 /// The content of a source's entry.
 pub(crate) enum Copied {
-    Message(Body),
+    Message(Message),
     Pack(Pack),
 }
 
 impl Copied {
-    /// Checks every message of these entries. Packs stay whole if this log may hold any.
+    /// Checks every message of these entries. Packs stay whole if this log may hold them.
     pub(crate) fn decode(
         source: PartitionId,
         entries: &[Record],
@@ -31,9 +29,10 @@ impl Copied {
         for entry in entries {
             let start = all.len();
             for message in entry.expand(source)? {
-                all.push((*message.header(), Self::Message(message.body()?)));
+                all.push((*message.header(), Self::Message(message.message_and_batch()?.0)));
             }
-            if entry.is_pack() && packing.is_on() {
+            let is_readable = packing.has_level_11 || entry.level() < SAFE_DEFAULTS_LEVEL;
+            if entry.is_pack() && is_readable && !is_planted("mirror-drops-due-time") {
                 // The pack was expanded only to check its messages.
                 all.truncate(start);
                 all.push((*entry.header(), Self::Pack(Pack::detach(entry)?)));
@@ -54,48 +53,41 @@ impl Replica {
         now: WallTime,
     ) -> Vec<Record> {
         let mut messages = messages.into_iter().peekable();
-        let mut buffer = BytesMut::new();
         let mut records = Vec::new();
-        let mut next = offsets.start;
-        while next < offsets.end {
-            let Some((first, body)) = messages.next_if(|(header, _)| header.offset == next) else {
+        let mut run = Run::default();
+        let first = self.log_end();
+        while let next = Offset(offsets.start.0 + (self.log_end().0 - first.0))
+            && next < offsets.end
+        {
+            let Some((header, copied)) = messages.next_if(|(header, _)| header.offset == next)
+            else {
                 let end = messages.peek().map_or(offsets.end, |(header, _)| header.offset);
-                let filler = self.append_filler(end.0 - next.0, packing, &mut buffer);
-                next = Offset(next.0 + filler.count());
-                records.push(filler);
+                self.append_filler(end.0 - next.0, packing, &mut records);
                 continue;
             };
             // A wrong clock at the source must not hold back this log's time (rule T6).
-            let time = if is_far_ahead(first.time, now) { now } else { first.time };
-            let timing = if is_planted("mirror-drops-due-time") {
-                Timing { due: WallTime(0), ..first.timing }
-            } else {
-                first.timing
-            };
-            let body = match body {
-                Copied::Message(body) => body,
+            let time = if is_far_ahead(header.time, now) { now } else { header.time };
+            let mut timing = header.timing;
+            if is_planted("mirror-drops-due-time") {
+                timing.due = WallTime(0);
+            }
+            let message = match copied {
+                Copied::Message(message) => message,
                 Copied::Pack(pack) => {
-                    next = Offset(next.0 + u64::from(pack.count()));
-                    records.push(self.append_copied_pack(pack, timing, time));
+                    records.push(self.append_pack(pack, None, timing, time));
                     continue;
                 }
             };
+            let id = message.id.as_ref().map(MessageId::hash);
+            self.stage(&mut run, Staged { message, id, timing, lane: None });
+
             // The rest of a trimmed pack stays together, so that the same size limit holds as many.
-            let mut run = vec![detached(body)];
-            next = next.next();
-            while let Some((_, Copied::Message(body))) = messages.next_if(|(header, it)| {
-                *header == Header { offset: next, ..first } && matches!(it, Copied::Message(_))
-            }) {
-                run.push(detached(body));
-                next = next.next();
-            }
-            match self.append_packed_copies(&run, packing, timing, time) {
-                Some(pack) => records.push(pack),
-                None => {
-                    for (body, id) in run {
-                        records.push(self.append_copy(body, id, timing, time, &mut buffer));
-                    }
-                }
+            let is_same_entry = |(following, copied): &(Header, Copied)| {
+                *following == Header { offset: next.next(), timing: following.timing, ..header }
+                    && matches!(copied, Copied::Message(_))
+            };
+            if !messages.peek().is_some_and(is_same_entry) {
+                self.append_run(&mut run, None, packing, time, &mut records);
             }
         }
         records
@@ -109,50 +101,16 @@ impl Replica {
 
     /// Appends one entry with up to `gap` expired messages. With an entry each, an aborted pack
     /// would take far more of the topic's size limit than it does at the source.
-    fn append_filler(&mut self, gap: u64, packing: Packing, buffer: &mut BytesMut) -> Record {
+    fn append_filler(&mut self, gap: u64, packing: Packing, records: &mut Vec<Record>) {
         let timing = Timing::of_removed();
         // A log's time never decreases, so zero gives the filler the time of the entry before it.
         let time = WallTime(0);
-        if gap > 1 && packing.is_on() {
+        if gap > 1 {
             let pack = Pack::of_lost(gap.min(PACK_MESSAGES_MAX) as u32);
-            return self.append_copied_pack(pack, timing, time);
+            return records.push(self.append_pack(pack, None, timing, time));
         }
-        let body = Body::Extended(ExtendedMessage::default(), BatchPosition::Last(None));
-        self.append_copy(body, None, timing, time, buffer)
+        let mut run = Run::default();
+        self.stage(&mut run, Staged { message: Message::default(), id: None, timing, lane: None });
+        self.append_run(&mut run, None, packing, time, records);
     }
-
-    fn append_copy(
-        &mut self,
-        body: Body,
-        id: Option<IdHash>,
-        timing: Timing,
-        time: WallTime,
-        buffer: &mut BytesMut,
-    ) -> Record {
-        let sequence =
-            if let Body::Message(it) = &body { it.envelope.sequence.clone() } else { None };
-        let offset = self.log_end();
-        if let Some(sequence) = &sequence {
-            self.uncommitted_sequences.insert(sequence, offset);
-        }
-        // Copies are not deduplicated. If an id repeats, it refers to its latest copy.
-        if let Some(known) = id.and_then(|id| self.uncommitted_ids.push(id, offset)) {
-            *known = offset;
-        }
-        self.append(&body, DeltaKind::Message(id, timing, sequence), time, buffer)
-    }
-}
-
-/// Separates a message from its batch at the source, and returns it with the hash of its id.
-fn detached(mut body: Body) -> (Body, Option<IdHash>) {
-    let id = match &mut body {
-        Body::Message(draft) => Some(draft.envelope.id.hash()),
-        Body::Extended(message, position) => {
-            // A page may end within a batch, and writer ids belong to the source's cluster.
-            *position = BatchPosition::Last(None);
-            message.id.as_ref().map(MessageId::hash)
-        }
-        Body::Note(_) => unreachable!("only messages are copied"),
-    };
-    (body, id)
 }

@@ -1,11 +1,13 @@
 //! State deltas: the effect of one committed entry on the state of its partition.
 
+use std::iter::repeat_n;
+
 use super::addressed::recipient_in;
 use super::control::ControlRecord;
-use super::draft::Envelope;
 use super::entry::{BadEntry, Body, Record, Timing};
-use super::message::WriterBatch;
-use super::pack::{Member, PackFrame};
+use super::lanes::LaneBatch;
+use super::message::{Message, WriterBatch};
+use super::pack::{LaneRun, Member, PackFrame, TimingRun};
 use crate::ids::{EntryIndex, Epoch, IdHash, Offset, Sequence};
 use crate::time::WallTime;
 use crate::zoo::is_planted;
@@ -34,11 +36,15 @@ pub(crate) struct StateDelta {
     pub(crate) recipient: Option<Box<str>>,
 }
 
-/// The number of messages in a pack, and those that have an id.
+/// The messages of a pack.
 #[derive(Clone, Debug)]
 pub(crate) struct PackDelta {
     count: u64,
+    /// The messages that have an id.
     members: Vec<Member>,
+    lanes: Vec<LaneRun>,
+    /// Empty if all messages have the timing of the entry.
+    timings: Vec<TimingRun>,
 }
 
 /// A message that has an id.
@@ -53,7 +59,7 @@ pub(super) struct Identified<'a> {
 /// The part of a [`StateDelta`] that differs between messages and control records.
 #[derive(Clone, Debug)]
 pub(crate) enum DeltaKind {
-    /// A message of any kind. Only an extended message may lack an id.
+    /// A message, or a pack.
     Message(Option<IdHash>, Timing, Option<Sequence>),
     Control(ControlRecord),
 }
@@ -64,25 +70,21 @@ impl StateDelta {
         if record.is_pack() {
             let (mut frame, _) = PackFrame::open(record)?;
             if is_planted("packed-ids-forgotten") {
-                frame.members.truncate(1);
+                // Simulate lost ids by substituting ones that no client uses.
+                let first = u128::from(record.header().offset.0);
+                let members = frame.members.iter_mut().skip(1);
+                members.for_each(|one| one.id = IdHash(first + u128::from(one.position)));
             }
             return Ok(Self::of_pack(record, frame));
         }
-        let body = record.body()?;
-        let kind = match &body {
-            Body::Message(draft) => {
-                let id = draft.envelope.id.hash();
-                let sequence = draft.envelope.sequence.clone();
-                DeltaKind::Message(Some(id), record.header().timing, sequence)
-            }
-            Body::Extended(message, _) => DeltaKind::Message(
-                message.id.as_ref().map(|id| id.hash()),
-                record.header().timing,
-                None,
-            ),
-            Body::Note(note) => DeltaKind::Control(note.clone()),
-        };
-        Ok(Self::of(record, kind, &body))
+        if !record.header().is_message
+            && let Body::Note(note) = record.body()?
+        {
+            return Ok(Self::of_control(record, note));
+        }
+        let (message, batch) = record.message_and_batch()?;
+        let id = message.id.as_ref().map(|id| id.hash());
+        Ok(Self::of_message(record, &message, id, batch))
     }
 
     /// The hash of the message's id, if it has one.
@@ -109,6 +111,52 @@ impl StateDelta {
             slot_prefix: member.slot_prefix,
             sequence: member.sequence.as_ref(),
         }))
+    }
+
+    /// The messages whose ids their publishers have chosen, and which enter the dedup window.
+    pub(super) fn chosen(&self) -> impl Iterator<Item = Identified<'_>> + Clone {
+        let mut lanes = self.pack.as_ref().map_or(&[][..], |pack| &pack.lanes);
+        (0..).zip(self.identified()).filter_map(move |(member, message): (u32, _)| {
+            while lanes.first().is_some_and(|run| run.end <= member) {
+                lanes = &lanes[1..];
+            }
+            lanes.first().is_none_or(|run| member < run.first).then_some(message)
+        })
+    }
+
+    /// The generated ids with their offsets, for each batch of a lane.
+    pub(super) fn generated(
+        &self,
+    ) -> impl Iterator<Item = (LaneBatch, impl ExactSizeIterator<Item = (IdHash, Offset)>)> {
+        let first = self.offset.0;
+        let (members, lanes) = match &self.pack {
+            Some(pack) => (&pack.members[..], &pack.lanes[..]),
+            None => (&[][..], &[][..]),
+        };
+        lanes.iter().map(move |run| {
+            let members = members[run.first as usize..run.end as usize].iter();
+            (run.batch, members.map(move |one| (one.id, Offset(first + u64::from(one.position)))))
+        })
+    }
+
+    /// The timing of every message with a delay or a priority, and of the first of each run of
+    /// other messages.
+    pub(crate) fn timings(&self) -> impl Iterator<Item = (Offset, Timing)> {
+        let runs = self.pack.as_ref().map_or(&[][..], |pack| &pack.timings);
+        let common = match self.kind {
+            DeltaKind::Message(_, timing, _) if runs.is_empty() => {
+                Some((self.end().0 - self.offset.0, timing))
+            }
+            DeltaKind::Message(..) | DeltaKind::Control(_) => None,
+        };
+        let runs = runs.iter().map(|run| (u64::from(run.count), run.timing()));
+        let mut next = self.offset.0;
+        common.into_iter().chain(runs).flat_map(move |(count, timing)| {
+            let first = next;
+            next += count;
+            let listed = if timing.is_scheduled() { count as usize } else { 1 };
+            (first..).map(Offset).zip(repeat_n(timing, listed))
+        })
     }
 
     /// The offset of the last message, in an entry that has any.
@@ -138,23 +186,31 @@ impl StateDelta {
         }
     }
 
-    /// Builds the delta of an entry whose kind is already known.
-    pub(crate) fn of(record: &Record, kind: DeltaKind, body: &Body) -> Self {
-        let plain = Self::of_header(record, kind);
-        let created = match body {
-            Body::Extended(message, _) => message.created.unwrap_or(plain.time),
-            Body::Message(_) | Body::Note(_) => plain.time,
-        };
-        let slot_prefix = body_slot_prefix(plain.id(), body);
-        let recipient = recipient_in(body).map(Box::from);
-        Self { batch: body.writer_batch(), slot_prefix, created, recipient, ..plain }
+    pub(super) fn of_control(record: &Record, note: ControlRecord) -> Self {
+        Self::of_header(record, DeltaKind::Control(note))
     }
 
-    pub(super) fn of_pack(record: &Record, frame: PackFrame) -> Self {
+    /// Builds the delta of an entry with one message, whose id has the hash `id`.
+    pub(super) fn of_message(
+        record: &Record,
+        message: &Message,
+        id: Option<IdHash>,
+        batch: Option<Box<WriterBatch>>,
+    ) -> Self {
+        let kind = DeltaKind::Message(id, record.header().timing, message.sequence.clone());
+        let plain = Self::of_header(record, kind);
+        let created = message.created.unwrap_or(plain.time);
+        let slot_prefix = id.map_or(0, |id| slot_prefix_of(message, id));
+        let recipient = recipient_in(message).map(Box::from);
+        Self { batch, slot_prefix, created, recipient, ..plain }
+    }
+
+    pub(super) fn of_pack(record: &Record, mut frame: PackFrame) -> Self {
         let plain = Self::of_header(record, DeltaKind::Message(None, record.header().timing, None));
         let created = frame.created(plain.time);
-        let pack = Some(Box::new(PackDelta { count: record.count(), members: frame.members }));
-        Self { batch: frame.writer, created, pack, ..plain }
+        let (lanes, timings) = frame.take_runs();
+        let pack = PackDelta { count: record.count(), members: frame.members, lanes, timings };
+        Self { batch: frame.writer, created, pack: Some(Box::new(pack)), ..plain }
     }
 
     fn of_header(record: &Record, kind: DeltaKind) -> Self {
@@ -176,19 +232,9 @@ impl StateDelta {
     }
 }
 
-/// The highest 16 bits of the slot of a message that has an id.
-pub(super) fn body_slot_prefix(id: Option<IdHash>, body: &Body) -> u16 {
-    slot_prefix(match (id, body) {
-        (Some(id), Body::Message(draft)) => ordered_slot(&draft.envelope).unwrap_or(id.slot()),
-        (Some(id), Body::Extended(one, _)) => one.key.as_deref().map_or(id, IdHash::of).slot(),
-        (None, _) | (_, Body::Note(_)) => 0,
-    })
-}
-
-/// Returns the slot of a message's key, or else of its producer; `None` if it has neither.
-pub(crate) fn ordered_slot(envelope: &Envelope) -> Option<u64> {
-    let producer = || envelope.sequence.as_ref().map(|sequence| sequence.producer.as_str());
-    Some(IdHash::of(envelope.key.as_deref().or_else(producer)?.as_bytes()).slot())
+/// The highest 16 bits of the slot of a message whose id has this hash.
+pub(super) fn slot_prefix_of(message: &Message, id: IdHash) -> u16 {
+    slot_prefix(message.ordered_slot().unwrap_or(id.slot()))
 }
 
 /// Returns the highest 16 bits of a slot.

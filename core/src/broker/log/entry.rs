@@ -6,30 +6,32 @@
 //! ```
 //!
 //! Numbers are little-endian. The CRC covers the partition id and all other bytes, so it also
-//! detects a misplaced entry. A message's body is a four-byte length, the envelope's frame, and the
-//! raw payload, which readers slice out without copying.
+//! detects a misplaced entry. A body is a four-byte length, a frame, and the raw payload, which
+//! readers slice out without copying.
 //!
 //! The fields have these values:
 //!
 //! - format: 1
-//! - kind: 1 message, 2 control record, 3 extended message that ends its batch, 4 extended message
-//!   whose batch continues, 5 pack
+//! - kind: 2 control record, 5 pack, 6 pack of feature level 11, or one message: 1 if it was
+//!   published, 4 if its batch continues with the next entry, and otherwise 3
 //! - offset: for a control record, that of the next message
 //! - time, due, expires: cluster time in milliseconds since 1970; 0 for no delay or expiry. In a
 //!   pack, `due` is the number of messages: 1 to 100,000
 //! - priority: 0 to 9; 4 by default and for control records
-//! - frame: the envelope (id, key, content type, headers) or the control record
+//! - frame: the control record, or that of the [pack](super::pack) or [message](super::frame)
 
+use std::hash::{Hash, Hasher};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
 use super::control::ControlRecord;
-use super::draft::{Draft, PublishOptions};
-use super::id_list::is_dedup_record;
-use super::message::{
-    BatchPosition, ExtendedFrame, ExtendedMessage, MessageKey, TombstoneCopy, WriterBatch,
+use super::frame::{
+    BatchPosition, Frame, KIND_BINARY, KIND_CONTINUED, KIND_PUBLISHED, decode_message,
 };
+use super::id_list::is_id_list;
+use super::message::{AppendOptions, Message, MessageKey, TombstoneCopy, WriterBatch};
 use super::pack::PACK_MESSAGES_MAX;
 use super::survivor_block::is_compressed_block;
 use crate::checksum::{crc32c, crc32c_append};
@@ -51,68 +53,37 @@ const FOOTPRINT_BYTES: usize = 176;
 
 /// Estimated size of an encoded control record.
 const CONTROL_BYTES_ESTIMATE: usize = 128;
-/// Maximum fixed overhead of an envelope's frame: version, lengths and numbers.
-pub(super) const ENVELOPE_BYTES: usize = 48;
+/// Maximum fixed overhead of a message's frame: version, lengths and numbers.
+const FRAME_BYTES: usize = 48;
+/// The most bytes by which a stored header exceeds its share of [`Message::bytes`].
+const HEADER_FRAMING_BYTES: usize = 6;
+/// The position of an entry's frame, after the header and the frame's length.
+const FRAME_START: usize = HEADER_BYTES + 4;
 
 const FORMAT: u8 = 1;
-pub(super) const KIND_MESSAGE: u8 = 1;
 const KIND_CONTROL: u8 = 2;
-/// An extended message that ends its batch.
-pub(super) const KIND_EXTENDED: u8 = 3;
-/// An extended message whose batch continues with the next entry.
-const KIND_CONTINUED: u8 = 4;
-/// A whole batch. It is never delayed, so the `due` field holds its number of messages, where
-/// storage can read it even if the body is encrypted.
+/// A whole batch. The `due` field holds its number of messages, where storage can read it even if
+/// the body is encrypted.
 pub(super) const KIND_PACK: u8 = 5;
+/// A pack that needs feature level 11.
+pub(super) const KIND_PACK_11: u8 = 6;
 const DUE_POSITION: usize = 38;
 
-/// The content of an entry.
+/// The content of an entry that is not a pack.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Body {
     /// A message.
-    Message(Draft),
+    Message(Message),
     /// A control record.
     Note(ControlRecord),
-    /// A message of an atomic batch.
-    Extended(ExtendedMessage, BatchPosition),
 }
 
-impl Body {
-    /// An estimate of the encoded entry's size.
-    pub(super) fn estimated_size(&self) -> usize {
-        match self {
-            Self::Message(draft) => draft.estimated_size(),
-            Self::Note(_) => CONTROL_BYTES_ESTIMATE,
-            Self::Extended(message, _) => HEADER_BYTES + 4 + ENVELOPE_BYTES + message.bytes(),
-        }
-    }
-
-    pub(super) fn kind_and_payload(&self) -> (u8, &[u8]) {
-        let (kind, payload) = match self {
-            Self::Message(draft) => (KIND_MESSAGE, Some(&draft.payload)),
-            Self::Note(_) => (KIND_CONTROL, None),
-            Self::Extended(last, BatchPosition::Last(_)) => (KIND_EXTENDED, last.payload.as_ref()),
-            Self::Extended(one, BatchPosition::Continued) => (KIND_CONTINUED, one.payload.as_ref()),
-        };
-        (kind, payload.map_or(&[], |payload| payload))
-    }
-
-    pub(super) fn put_frame(&self, to: &mut BytesMut) {
-        match self {
-            Self::Message(draft) => wire::encode_into(&draft.envelope, to),
-            Self::Note(note) => wire::encode_into(note, to),
-            Self::Extended(message, position) => {
-                wire::encode_into(&ExtendedFrame::of(message, position), to);
-            }
-        }
-    }
-
-    /// The writer's batch that this entry ends, if any.
-    pub(super) fn writer_batch(&self) -> Option<Box<WriterBatch>> {
-        match self {
-            Self::Extended(_, BatchPosition::Last(batch)) => batch.clone(),
-            Self::Extended(_, BatchPosition::Continued) | Self::Message(_) | Self::Note(_) => None,
-        }
+impl Message {
+    /// An upper estimate of the message's size as an entry.
+    pub(crate) fn estimated_size(&self) -> usize {
+        let producer = self.sequence.as_ref().map_or(0, |one| one.producer.as_str().len());
+        let framing = FRAME_BYTES + self.headers.len() * HEADER_FRAMING_BYTES;
+        FRAME_START + framing + producer + self.bytes()
     }
 }
 
@@ -129,7 +100,8 @@ pub struct Header {
     pub time: WallTime,
     /// Whether the entry is a message.
     pub is_message: bool,
-    /// A message's delivery timing; the default for a control record.
+    /// A message's delivery timing; the default for a control record. If the messages of a pack are
+    /// delayed or differ in their timing, the pack itself has only their latest expiry.
     pub timing: Timing,
 }
 
@@ -147,7 +119,7 @@ pub struct Timing {
 impl Timing {
     /// Computes the timing of a message stored at `time`, from its options and the topic's TTL.
     #[must_use]
-    pub fn of(options: &PublishOptions, topic_ttl: Option<Duration>, time: WallTime) -> Self {
+    pub fn of(options: &AppendOptions, topic_ttl: Option<Duration>, time: WallTime) -> Self {
         let after = |duration: Duration| {
             let millis = u64::try_from(duration.as_millis()).unwrap_or(NUMBER_MAX);
             WallTime(time.0.saturating_add(millis).min(NUMBER_MAX))
@@ -159,6 +131,11 @@ impl Timing {
     /// The timing of an empty message that only takes an offset. No reader gets it.
     pub(crate) fn of_removed() -> Self {
         Self { expires: Some(WallTime(1)), ..Self::default() }
+    }
+
+    /// Whether the partition's state must track the message, for its delay or its priority.
+    pub(super) fn is_scheduled(&self) -> bool {
+        self.due != WallTime(0) || self.priority != Priority::NORMAL
     }
 
     /// Whether the message has expired.
@@ -198,74 +175,69 @@ impl From<BadFrame> for BadEntry {
     }
 }
 
-/// An encoded entry: built once, then shared by the writer, the cache and readers.
+/// An encoded entry, or one message of a pack. It is built once, and then shared by the writer, the
+/// cache and readers.
 ///
 /// Invariants, checked by [`Record::open`] on every read from disk: `header` matches the bytes, and
 /// the checksum is valid for the record's partition.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug)]
 pub struct Record {
     header: Header,
-    bytes: Bytes,
+    encoded: Encoded,
 }
 
-impl Versioned for Record {
-    fn level(&self) -> u32 {
-        if self.tombstone_copy().is_some() {
-            return SAFE_DEFAULTS_LEVEL;
-        }
-        // No other message needs a level. A list of ids or a block of survivors is slow to decode,
-        // and the node's one writer asks for every entry's level.
-        if self.header.is_message || is_dedup_record(self) || is_compressed_block(self) {
-            return BASE_LEVEL;
-        }
-        match self.body() {
-            Ok(Body::Note(note)) => note.level(),
-            Ok(Body::Message(_) | Body::Extended(..)) | Err(_) => BASE_LEVEL,
-        }
+#[derive(Clone, Debug)]
+enum Encoded {
+    Entry(Bytes),
+    Slice(PackSlice),
+}
+
+/// A message within the payload of a pack. Reading it copies nothing.
+#[derive(Clone, Debug)]
+pub(super) struct PackSlice {
+    pub(super) partition: PartitionId,
+    pub(super) kind: u8,
+    /// The bytes from the start of the frame to the end of the payload.
+    pub(super) bytes: Bytes,
+    pub(super) frame_bytes: u32,
+    pub(super) payload_bytes: u32,
+    /// The message as an entry of its own, once it has been sent or stored apart from its pack.
+    pub(super) entry: OnceLock<Box<Bytes>>,
+}
+
+impl PackSlice {
+    fn frame(&self) -> &[u8] {
+        &self.bytes[..self.frame_bytes as usize]
+    }
+
+    fn payload_start(&self) -> usize {
+        self.bytes.len() - self.payload_bytes as usize
+    }
+
+    fn entry_bytes(&self) -> usize {
+        FRAME_START + self.frame_bytes as usize + self.payload_bytes as usize
+    }
+
+    fn encode(&self, header: Header) -> Bytes {
+        let mut entry =
+            EntryWriter::new(header, self.kind, header.timing.due.0, self.entry_bytes());
+        entry.bytes.extend_from_slice(self.frame());
+        entry.end_frame();
+        entry.bytes.extend_from_slice(&self.bytes[self.payload_start()..]);
+        entry.into_bytes(self.partition)
     }
 }
 
-impl Record {
-    /// Encodes and checksums an entry. This is the only place that copies the payload.
-    ///
-    /// # Panics
-    ///
-    /// Panics if the entry exceeds [`RECORD_BYTES_MAX`]; requests are limited much earlier.
-    #[must_use]
-    pub fn seal(partition: PartitionId, header: Header, body: &Body) -> Self {
-        Self::seal_in(&mut BytesMut::new(), partition, header, body)
-    }
+/// An entry that is being encoded: first its frame, and then its payload.
+pub(super) struct EntryWriter {
+    header: Header,
+    pub(super) bytes: BytesMut,
+}
 
-    /// Like `seal`, but encodes into a buffer shared by a batch of entries. The buffer stays
-    /// allocated while any of those entries is held. An entry that does not fit gets its own
-    /// allocation.
-    pub(crate) fn seal_in(
-        buffer: &mut BytesMut,
-        partition: PartitionId,
-        header: Header,
-        body: &Body,
-    ) -> Self {
-        let estimate = body.estimated_size();
-        let shared = buffer.capacity() >= estimate;
-        let mut own = if shared { BytesMut::new() } else { BytesMut::with_capacity(estimate) };
-        let bytes = if shared { buffer } else { &mut own };
-        let (kind, payload) = body.kind_and_payload();
-        let due = header.timing.due.0;
-        Self::write(bytes, partition, header, kind, due, |to| body.put_frame(to), payload)
-    }
-
-    /// Writes an entry into an empty buffer, and splits it off. A pack cannot be delayed, and
-    /// stores its number of messages in place of the due time.
-    pub(super) fn write(
-        bytes: &mut BytesMut,
-        partition: PartitionId,
-        header: Header,
-        kind: u8,
-        due_or_count: u64,
-        put_frame: impl FnOnce(&mut BytesMut),
-        payload: &[u8],
-    ) -> Self {
+impl EntryWriter {
+    pub(super) fn new(header: Header, kind: u8, due_or_count: u64, capacity: usize) -> Self {
         assert_eq!(header.is_message, kind != KIND_CONTROL, "header and body kinds differ");
+        let mut bytes = BytesMut::with_capacity(capacity);
         bytes.extend_from_slice(&[FORMAT, kind, 0, 0, 0, 0]);
         let Header { epoch, index, offset, time, timing, .. } = header;
         let expires = timing.expires.unwrap_or_default();
@@ -273,15 +245,100 @@ impl Record {
             bytes.extend_from_slice(&number.to_le_bytes());
         }
         bytes.extend_from_slice(&[timing.priority.number(), 0, 0, 0, 0]);
-        put_frame(bytes);
-        let frame_bytes = bytes.len() - HEADER_BYTES - 4;
+        Self { header, bytes }
+    }
+
+    pub(super) fn end_frame(&mut self) {
+        let frame_bytes = self.bytes.len() - FRAME_START;
         let frame_bytes = u32::try_from(frame_bytes).expect("a frame is shorter than 4 GiB");
-        bytes[HEADER_BYTES..HEADER_BYTES + 4].copy_from_slice(&frame_bytes.to_le_bytes());
-        bytes.extend_from_slice(payload);
+        self.bytes[HEADER_BYTES..FRAME_START].copy_from_slice(&frame_bytes.to_le_bytes());
+    }
+
+    pub(super) fn finish(self, partition: PartitionId) -> Record {
+        Record { header: self.header, encoded: Encoded::Entry(self.into_bytes(partition)) }
+    }
+
+    fn into_bytes(self, partition: PartitionId) -> Bytes {
+        let mut bytes = self.bytes;
         assert!(bytes.len() <= RECORD_BYTES_MAX, "entry of {} bytes is too large", bytes.len());
-        let checksum = checksum(partition, bytes);
+        let checksum = checksum(partition, &bytes);
         bytes[2..6].copy_from_slice(&checksum.to_le_bytes());
-        Self { header, bytes: bytes.split().freeze() }
+        bytes.freeze()
+    }
+}
+
+/// A message of a pack equals the entry that holds the same message.
+impl PartialEq for Record {
+    fn eq(&self, other: &Self) -> bool {
+        self.bytes() == other.bytes()
+    }
+}
+
+impl Eq for Record {}
+
+impl Hash for Record {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.header, self.bytes()).hash(state);
+    }
+}
+
+impl Versioned for Record {
+    fn level(&self) -> u32 {
+        if self.kind() == KIND_PACK_11 || self.tombstone_copy().is_some() {
+            return SAFE_DEFAULTS_LEVEL;
+        }
+        // No other message needs a level. A list of ids or a block of survivors is slow to decode,
+        // and the writer asks for every entry's level.
+        if self.header.is_message || is_id_list(self) || is_compressed_block(self) {
+            return BASE_LEVEL;
+        }
+        match self.body() {
+            Ok(Body::Note(note)) => note.level(),
+            Ok(Body::Message(_)) | Err(_) => BASE_LEVEL,
+        }
+    }
+}
+
+impl Record {
+    /// Encodes and checksums an entry.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the entry exceeds [`RECORD_BYTES_MAX`]; requests are limited much earlier.
+    #[must_use]
+    pub fn seal(partition: PartitionId, header: Header, body: &Body) -> Self {
+        let note = match body {
+            Body::Message(message) => {
+                return Self::seal_message(partition, header, message, &BatchPosition::ALONE);
+            }
+            Body::Note(note) => note,
+        };
+        let due = header.timing.due.0;
+        let mut entry = EntryWriter::new(header, KIND_CONTROL, due, CONTROL_BYTES_ESTIMATE);
+        wire::encode_into(note, &mut entry.bytes);
+        entry.end_frame();
+        entry.finish(partition)
+    }
+
+    /// Like [`Record::seal`], for a message at a position in its batch.
+    #[must_use]
+    pub fn seal_message(
+        partition: PartitionId,
+        header: Header,
+        message: &Message,
+        position: &BatchPosition,
+    ) -> Self {
+        let frame = Frame::of(message, position);
+        let due = header.timing.due.0;
+        let mut entry = EntryWriter::new(header, frame.kind(), due, message.estimated_size());
+        frame.put(&mut entry.bytes);
+        entry.end_frame();
+        entry.bytes.extend_from_slice(message.payload_bytes());
+        entry.finish(partition)
+    }
+
+    pub(super) fn of_slice(header: Header, slice: PackSlice) -> Self {
+        Self { header, encoded: Encoded::Slice(slice) }
     }
 
     /// Verifies an encoded entry of `partition` and decodes its header.
@@ -291,7 +348,7 @@ impl Record {
     /// Returns [`BadEntry`] for invalid bytes. Never panics, and checks the checksum before it
     /// decodes any field.
     pub fn open(partition: PartitionId, bytes: Bytes) -> Result<Self, BadEntry> {
-        if !(HEADER_BYTES + 4..=RECORD_BYTES_MAX).contains(&bytes.len()) {
+        if !(FRAME_START..=RECORD_BYTES_MAX).contains(&bytes.len()) {
             return Err(BadEntry::Length(bytes.len()));
         }
         if bytes[0] != FORMAT {
@@ -302,7 +359,7 @@ impl Record {
             return Err(BadEntry::Checksum);
         }
         let is_message = match bytes[1] {
-            KIND_MESSAGE | KIND_EXTENDED | KIND_CONTINUED | KIND_PACK => true,
+            KIND_PUBLISHED | KIND_BINARY | KIND_CONTINUED | KIND_PACK | KIND_PACK_11 => true,
             KIND_CONTROL => false,
             other => return Err(BadEntry::Malformed(format!("unknown kind {other}"))),
         };
@@ -311,10 +368,10 @@ impl Record {
         let priority = Priority::new(bytes[54])
             .ok_or_else(|| BadEntry::Malformed(format!("invalid priority {}", bytes[54])))?;
         let expires = Some(time(46)?).filter(|at| at.0 > 0);
-        let due = match (bytes[1], number(DUE_POSITION)) {
-            (KIND_PACK, 1..=PACK_MESSAGES_MAX) => WallTime(0),
-            (KIND_PACK, count) => return Err(BadEntry::Malformed(format!("a pack of {count}"))),
-            (_, _) => time(DUE_POSITION)?,
+        let due = match (is_pack_kind(bytes[1]), number(DUE_POSITION)) {
+            (true, 1..=PACK_MESSAGES_MAX) => WallTime(0),
+            (true, count) => return Err(BadEntry::Malformed(format!("a pack of {count}"))),
+            (false, _) => time(DUE_POSITION)?,
         };
         let header = Header {
             epoch: number(6).try_into()?,
@@ -324,7 +381,7 @@ impl Record {
             is_message,
             timing: Timing { due, expires, priority },
         };
-        Ok(Self { header, bytes })
+        Ok(Self { header, encoded: Encoded::Entry(bytes) })
     }
 
     /// Copies the entry and recomputes its checksum for `partition`, which was restored from the
@@ -336,7 +393,7 @@ impl Record {
 
     /// Copies the entry with `payload` appended, and computes its checksum for `partition`.
     pub(super) fn with_payload(&self, partition: PartitionId, payload: &[u8]) -> Self {
-        self.with_bytes(partition, [&self.bytes[..], payload].concat())
+        self.with_bytes(partition, [&self.bytes()[..], payload].concat())
     }
 
     /// Copies the header, with the concatenated `parts` as the encoded body, and computes the
@@ -350,7 +407,7 @@ impl Record {
         let body_bytes: usize = parts.iter().map(|part| part.len()).sum();
         assert!(body_bytes >= 4, "a body of {body_bytes} bytes is too short");
         let mut bytes = Vec::with_capacity(HEADER_BYTES + body_bytes);
-        bytes.extend_from_slice(&self.bytes[..HEADER_BYTES]);
+        bytes.extend_from_slice(&self.bytes()[..HEADER_BYTES]);
         parts.iter().for_each(|part| bytes.extend_from_slice(part));
         self.with_bytes(partition, bytes)
     }
@@ -358,12 +415,16 @@ impl Record {
     fn with_bytes(&self, partition: PartitionId, mut bytes: Vec<u8>) -> Self {
         let checksum = checksum(partition, &bytes);
         bytes[2..6].copy_from_slice(&checksum.to_le_bytes());
-        Self { header: self.header, bytes: bytes.into() }
+        Self { header: self.header, encoded: Encoded::Entry(bytes.into()) }
     }
 
     /// Copies the entry, so that it does not keep a larger shared buffer allocated.
     pub(crate) fn detached(&self) -> Self {
-        Self { header: self.header, bytes: Bytes::copy_from_slice(&self.bytes) }
+        let bytes = match &self.encoded {
+            Encoded::Entry(bytes) => Bytes::copy_from_slice(bytes),
+            Encoded::Slice(slice) => slice.encode(self.header),
+        };
+        Self { header: self.header, encoded: Encoded::Entry(bytes) }
     }
 
     /// The entry's header.
@@ -372,21 +433,27 @@ impl Record {
         &self.header
     }
 
-    /// The encoded entry.
+    /// The encoded entry. For a message of a pack, the first call encodes it.
     #[must_use]
     pub fn bytes(&self) -> &Bytes {
-        &self.bytes
+        match &self.encoded {
+            Encoded::Entry(bytes) => bytes,
+            Encoded::Slice(slice) => slice.entry.get_or_init(|| slice.encode(self.header).into()),
+        }
     }
 
     /// The encoded size in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.bytes.len()
+        match &self.encoded {
+            Encoded::Entry(bytes) => bytes.len(),
+            Encoded::Slice(slice) => slice.entry_bytes(),
+        }
     }
 
     /// Approximate memory usage in bytes, including overhead.
     pub(crate) fn footprint(&self) -> usize {
-        self.bytes.len() + FOOTPRINT_BYTES
+        self.len() + FOOTPRINT_BYTES
     }
 
     /// Always false, because an entry has a header.
@@ -398,7 +465,7 @@ impl Record {
     /// The checksum, which represents the entry in the hash chain.
     #[must_use]
     pub fn checksum(&self) -> u32 {
-        u32::from_le_bytes(array(&self.bytes, 2))
+        u32::from_le_bytes(array(self.bytes(), 2))
     }
 
     /// Decodes the body. A payload is a slice of the entry's bytes, not a copy.
@@ -407,66 +474,80 @@ impl Record {
     ///
     /// Returns [`BadEntry::Malformed`] if the entry was not encoded by [`Record::seal`].
     pub fn body(&self) -> Result<Body, BadEntry> {
-        if self.is_pack() {
-            return Err(BadEntry::Malformed("a pack must be expanded first".to_owned()));
+        if self.header.is_message {
+            return Ok(Body::Message(self.message_and_batch()?.0));
+        }
+        Ok(Body::Note(wire::decode(self.frame()?)?))
+    }
+
+    /// Decodes a message, and the writer's batch that it ends, if any.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`BadEntry::Malformed`] unless the entry is one valid message.
+    pub fn message_and_batch(&self) -> Result<(Message, Option<Box<WriterBatch>>), BadEntry> {
+        if self.is_pack() || !self.header.is_message {
+            return Err(BadEntry::Malformed("the entry is not a single message".to_owned()));
         }
         let (frame, payload) = self.frame_and_payload()?;
-        if !self.header.is_message {
-            return Ok(Body::Note(wire::decode(frame)?));
-        }
-        if !self.is_extended() {
-            return Ok(Body::Message(Draft { envelope: wire::decode(frame)?, payload }));
-        }
-        let frame: ExtendedFrame<'_> = wire::decode(frame)?;
-        let opened = frame.open(payload, self.is_continued(), self.header.offset);
-        let (message, position) =
-            opened.map_err(|reason| BadEntry::Malformed(reason.to_owned()))?;
-        Ok(Body::Extended(message, position))
+        Ok(decode_message(self.kind(), frame, payload, self.header.offset)?)
     }
 
     /// Whether the id of a message may start with `prefix`. It is cheap enough for every delivery.
     pub(crate) fn may_have_id_prefix(&self, prefix: &str) -> bool {
         // Only the frame's version, an option tag and a length precede the id.
         const ID_POSITIONS: usize = 6;
-        let frame = &self.bytes[HEADER_BYTES + 4..];
-        frame.windows(prefix.len()).take(ID_POSITIONS).any(|bytes| bytes == prefix.as_bytes())
+        let windows = self.frame().unwrap_or_default().windows(prefix.len());
+        windows.take(ID_POSITIONS).any(|bytes| bytes == prefix.as_bytes())
     }
 
-    /// The kind of a copied tombstone. It decodes only an extended message without payload bytes,
-    /// so it is cheap enough for every delivery.
+    /// The kind of a copied tombstone. It decodes only a message that may have a null payload, so
+    /// it is cheap enough for every delivery.
     pub(crate) fn tombstone_copy(&self) -> Option<TombstoneCopy> {
-        if !self.is_extended() || self.frame_bytes() != self.bytes.len() - HEADER_BYTES - 4 {
+        let is_binary = matches!(self.kind(), KIND_BINARY | KIND_CONTINUED);
+        if !is_binary || FRAME_START + self.frame().ok()?.len() != self.len() {
             return None;
         }
         self.message().ok()??.tombstone_copy
     }
 
-    fn frame_bytes(&self) -> usize {
-        u32::from_le_bytes(array(&self.bytes, HEADER_BYTES)) as usize
+    pub(super) fn kind(&self) -> u8 {
+        match &self.encoded {
+            Encoded::Entry(bytes) => bytes[1],
+            Encoded::Slice(slice) => slice.kind,
+        }
+    }
+
+    pub(super) fn frame(&self) -> Result<&[u8], BadEntry> {
+        let bytes = match &self.encoded {
+            Encoded::Entry(bytes) => bytes,
+            Encoded::Slice(slice) => return Ok(slice.frame()),
+        };
+        let frame_bytes = u32::from_le_bytes(array(bytes, HEADER_BYTES)) as usize;
+        let frame = bytes[FRAME_START..].get(..frame_bytes);
+        frame.ok_or_else(|| BadEntry::Malformed(format!("invalid frame length {frame_bytes}")))
     }
 
     pub(super) fn frame_and_payload(&self) -> Result<(&[u8], Bytes), BadEntry> {
-        let frame_bytes = self.frame_bytes();
-        let frame_start = HEADER_BYTES + 4;
-        let frame_end = frame_start.saturating_add(frame_bytes);
-        let frame = self
-            .bytes
-            .get(frame_start..frame_end)
-            .ok_or_else(|| BadEntry::Malformed(format!("invalid frame length {frame_bytes}")))?;
-        Ok((frame, self.bytes.slice(frame_end..)))
+        let frame = self.frame()?;
+        let payload = match &self.encoded {
+            Encoded::Entry(bytes) => bytes.slice(FRAME_START + frame.len()..),
+            Encoded::Slice(slice) => slice.bytes.slice(slice.payload_start()..),
+        };
+        Ok((frame, payload))
     }
 
     /// Whether the entry holds a whole batch, whose messages [`Record::expand`] returns.
     #[must_use]
     pub fn is_pack(&self) -> bool {
-        self.bytes[1] == KIND_PACK
+        is_pack_kind(self.kind())
     }
 
     /// The number of messages in the entry.
     #[must_use]
     pub fn count(&self) -> u64 {
         match self.is_pack() {
-            true => u64::from_le_bytes(array(&self.bytes, DUE_POSITION)),
+            true => u64::from_le_bytes(array(self.bytes(), DUE_POSITION)),
             false => self.header.is_message.into(),
         }
     }
@@ -483,21 +564,20 @@ impl Record {
         self.end().0.saturating_sub(from.max(self.header.offset).0) as usize
     }
 
-    /// Decodes a message of any kind. Returns `None` for a control record.
+    /// Decodes a message. Returns `None` for a control record.
     ///
     /// # Errors
     ///
     /// As [`Record::body`].
-    pub fn message(&self) -> Result<Option<ExtendedMessage>, BadEntry> {
+    pub fn message(&self) -> Result<Option<Message>, BadEntry> {
         Ok(match self.body()? {
-            Body::Message(draft) => Some(draft.into()),
-            Body::Extended(message, _) => Some(message),
+            Body::Message(message) => Some(message),
             Body::Note(_) => None,
         })
     }
 
-    /// Decodes the key of a message of any kind. Returns `None` for a message without a key, and
-    /// for a control record.
+    /// Decodes the key of a message. Returns `None` for a message without a key, and for a control
+    /// record.
     ///
     /// # Errors
     ///
@@ -506,24 +586,20 @@ impl Record {
         if !self.header.is_message {
             return Ok(None);
         }
-        let (key, is_tombstone) = match self.body()? {
-            Body::Message(one) => (one.envelope.key.map(Bytes::from), one.payload.is_empty()),
-            Body::Extended(one, _) => (one.key, one.payload.is_none()),
-            Body::Note(_) => return Ok(None),
-        };
-        Ok(key.map(|key| MessageKey { key, is_tombstone }))
-    }
-
-    /// Whether the entry is a message of an atomic batch.
-    pub(crate) fn is_extended(&self) -> bool {
-        matches!(self.bytes[1], KIND_EXTENDED | KIND_CONTINUED)
+        let (message, _) = self.message_and_batch()?;
+        let is_tombstone = message.is_tombstone();
+        Ok(message.key.map(|key| MessageKey { key, is_tombstone }))
     }
 
     /// Whether the entry's batch continues with the next entry. No log ends here (rule A1).
     #[must_use]
     pub fn is_continued(&self) -> bool {
-        self.bytes[1] == KIND_CONTINUED
+        self.kind() == KIND_CONTINUED
     }
+}
+
+fn is_pack_kind(kind: u8) -> bool {
+    matches!(kind, KIND_PACK | KIND_PACK_11)
 }
 
 /// Truncates entries before the first atomic batch that has a gap or lacks its end (rule A1).
@@ -619,10 +695,10 @@ mod tests {
 
     #[test]
     fn delay_and_ttl_saturate_at_the_maximum_time() {
-        let options = PublishOptions {
+        let options = AppendOptions {
             ttl: Some(Duration::MAX),
             delay: Duration::MAX,
-            ..PublishOptions::default()
+            ..AppendOptions::default()
         };
         let timing = Timing::of(&options, None, WallTime(NUMBER_MAX - 1));
         assert_eq!(timing.due, WallTime(NUMBER_MAX));

@@ -64,12 +64,7 @@ impl Replica {
             self.track_writer(batch, delta.last());
         }
         for message in delta.identified() {
-            if let Some(known) = self.uncommitted_ids.push(message.id, message.offset) {
-                *known = message.offset;
-            }
-            if let Some(sequence) = message.sequence {
-                self.uncommitted_sequences.insert(sequence, message.offset);
-            }
+            self.track_id(message.id, message.sequence, message.offset);
         }
     }
 
@@ -152,10 +147,8 @@ impl Replica {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
-    use crate::broker::log::{Body, Draft, Envelope, Header, Timing, WINDOW_MILLIS_MAX};
+    use crate::broker::log::{Body, Header, Message, Timing, WINDOW_MILLIS_MAX};
     use crate::ids::{MessageId, Offset, PartitionId};
     use crate::time::WallTime;
 
@@ -164,14 +157,7 @@ mod tests {
     }
 
     fn append(replica: &mut Replica, index: u64, time: u64, name: &str) {
-        let envelope = Envelope {
-            id: id(name),
-            key: None,
-            sequence: None,
-            content_type: None,
-            headers: Vec::new(),
-        };
-        let body = Body::Message(Draft { envelope, payload: Bytes::new() });
+        let body = Body::Message(Message::published(id(name), ""));
         let header = Header {
             epoch: Epoch(1),
             index: EntryIndex(index),

@@ -7,8 +7,7 @@ use std::ops::Range;
 
 use super::survivor_block::pack_survivor;
 use super::{
-    BatchPosition, Body, ControlRecord, ExtendedMessage, Header, PACK_MESSAGES_MAX, Pack, Record,
-    SurvivorBlock, Timing,
+    Body, ControlRecord, Header, Message, PACK_MESSAGES_MAX, Pack, Record, SurvivorBlock, Timing,
 };
 use crate::ids::{EntryIndex, Epoch, Offset, PartitionId};
 use crate::time::WallTime;
@@ -27,12 +26,10 @@ pub(crate) struct Gap {
 }
 
 impl Gap {
-    /// Whether no entry was a control record. A pack could make up for one in the count.
-    pub(super) fn holds_only_messages(&self, has_packs: bool) -> bool {
-        match (self.entries(), self.offsets.end.0 - self.offsets.start.0) {
-            (1, offsets) => offsets > 0,
-            (entries, offsets) => entries == offsets && !has_packs,
-        }
+    /// Whether no entry was a control record. Among several entries, a pack could make up for one
+    /// in the count of offsets.
+    pub(super) fn holds_only_messages(&self) -> bool {
+        self.entries() == 1 && !self.offsets.is_empty()
     }
 
     fn entries(&self) -> u64 {
@@ -72,7 +69,7 @@ impl Gap {
 
 /// An empty message that every reader skips.
 pub(super) fn expired(partition: PartitionId, header: Header) -> Record {
-    let body = Body::Extended(ExtendedMessage::default(), BatchPosition::Last(None));
+    let body = Body::Message(Message::default());
     Record::seal(partition, expired_header(header), &body)
 }
 

@@ -7,8 +7,8 @@ use crate::ids::EntryIndex;
 use crate::time::WallTime;
 use crate::wire;
 
-/// The start of the frame of a `ControlRecord::Dedup`: its format, and the number of that variant.
-const FRAME_START: [u8; 2] = [wire::FORMAT, 19];
+/// The start of the frame of an id list: its format, and the numbers of its two variants.
+const FRAME_START: [u8; 3] = [wire::FORMAT, 19, 0];
 
 /// A control record about the dedup window.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -19,6 +19,11 @@ pub enum DedupRecord {
     Evicted {
         /// The first entry whose ids stay.
         below: EntryIndex,
+    },
+    /// Removes the idlest lanes to save memory (rule D8). Needs feature level 11.
+    LanesEvicted {
+        /// The time since their last use, in milliseconds.
+        idle: u64,
     },
 }
 
@@ -56,17 +61,11 @@ impl IdList {
             Some((one, EntryIndex(*index), *offset))
         })
     }
-
-    /// Whether one entry has the ids of several of this partition's messages.
-    pub(super) fn has_packs(&self) -> bool {
-        self.ids.iter().any(|one| one.entries == 0 && one.partition.is_none())
-    }
 }
 
-/// Whether an entry holds a [`DedupRecord`], without decoding it.
-pub(super) fn is_dedup_record(record: &Record) -> bool {
-    !record.header().is_message
-        && record.frame_and_payload().is_ok_and(|(frame, _)| frame.starts_with(&FRAME_START))
+/// Whether an entry holds an [`IdList`], without decoding it.
+pub(super) fn is_id_list(record: &Record) -> bool {
+    !record.header().is_message && record.frame().is_ok_and(|frame| frame.starts_with(&FRAME_START))
 }
 
 #[cfg(test)]
@@ -75,8 +74,10 @@ mod tests {
     use crate::broker::log::control::ControlRecord;
 
     #[test]
-    fn dedup_record_is_recognized_by_the_start_of_its_frame() {
-        let record = ControlRecord::Dedup(Box::new(DedupRecord::Evicted { below: EntryIndex(7) }));
+    fn id_list_is_recognized_by_the_start_of_its_frame() {
+        let first = EntryIndex(7);
+        let list = IdList { first, last: first, time: WallTime(1), idle: 0, ids: Vec::new() };
+        let record = ControlRecord::Dedup(Box::new(DedupRecord::Listed(list)));
         assert!(wire::encode(&record).starts_with(&FRAME_START));
     }
 }

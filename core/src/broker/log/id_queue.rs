@@ -92,6 +92,15 @@ impl<T, const KEPT: usize> Default for IdQueue<T, KEPT> {
 }
 
 impl<T, const KEPT: usize> IdQueue<T, KEPT> {
+    /// Creates a queue that takes this many ids without growing.
+    pub(crate) fn with_capacity(ids: usize) -> Self {
+        let mut queue = Self { entries: VecDeque::with_capacity(ids), ..Self::default() };
+        if ids > SCANNED_MAX {
+            queue.table = Table::new(ids.div_ceil(BUCKET_IDS).next_power_of_two().max(2));
+        }
+        queue
+    }
+
     /// The number of ids.
     pub(crate) fn len(&self) -> usize {
         self.entries.len()

@@ -1,26 +1,21 @@
-//! The extended message: binary keys and headers, a null payload and a create time.
-//!
-//! The frame of an extended message holds its optional id, key and content type, its headers, its
-//! create time, and whether it has a payload or is the copy of a tombstone. In the last entry of a
-//! writer's batch, it also holds the writer's id, epoch and first sequence number, and the message
-//! count.
+//! A message, as every protocol, task and reader sees it, and the facts that an append adds to it.
 
-use std::borrow::Cow;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{MessageId, NUMBER_MAX, Offset, ProducerId};
+use crate::ids::{IdHash, MessageId, Priority, ProducerId, Sequence};
 use crate::records::{HEADER_OVERHEAD_BYTES, Reader, RecordView, Records};
 use crate::time::WallTime;
 
-/// A message in the extended form. Every message that a publish stores can be read in this form.
+/// A message. Appends between nodes and the rows of tasks hold its serialized form, which omits the
+/// fields that only a publish or the log can set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct ExtendedMessage {
-    /// The message id. A message without one does not enter the dedup window.
+pub struct Message {
+    /// The message id. A message without one is not deduplicated by id.
     pub id: Option<MessageId>,
-    /// The key.
+    /// Messages with the same key stay in order.
     pub key: Option<Bytes>,
     /// The payload's media type.
     pub content_type: Option<String>,
@@ -28,8 +23,15 @@ pub struct ExtendedMessage {
     pub headers: Vec<(String, Option<Bytes>)>,
     /// The time at which the producer created the message.
     pub created: Option<WallTime>,
-    /// The payload. In a compacted topic, `None` deletes the key.
+    /// The payload. See [`Self::is_tombstone`] for the meaning of `None`.
     pub payload: Option<Bytes>,
+    /// Whether the message comes from a publish. It then has an id and a payload but no create
+    /// time, and its key and header values are text.
+    #[serde(skip)]
+    pub is_published: bool,
+    /// The producer's sequence number of a published message. A repeated number is a duplicate.
+    #[serde(skip)]
+    pub sequence: Option<Sequence>,
     /// Set on a stored message that is the copy of a tombstone. An append ignores this field, and
     /// takes the value from [`AppendOptions`].
     #[serde(skip)]
@@ -47,13 +49,17 @@ pub enum TombstoneCopy {
     Redundant,
 }
 
-/// The options of one message in an append. No client can set them.
+/// The options of one message in an append.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AppendOptions {
     /// Time to live; `None` uses the topic's default.
     pub ttl: Option<Duration>,
-    /// Set if the message is the copy of a tombstone.
+    /// Delay before subscriptions receive the message.
+    pub delay: Duration,
+    /// Delivery priority.
+    pub priority: Priority,
+    /// Set if the message is the copy of a tombstone. No client can set it.
     pub tombstone_copy: Option<TombstoneCopy>,
 }
 
@@ -68,16 +74,7 @@ pub struct WriterSequence {
     pub sequence: u64,
 }
 
-/// An entry's position in its atomic batch.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum BatchPosition {
-    /// The batch continues with the next entry.
-    Continued,
-    /// The entry ends the batch, and names the batch's writer if it has one.
-    Last(Option<Box<WriterBatch>>),
-}
-
-/// A batch of a writer, as recorded in its last entry.
+/// A batch of a writer, as its entry records it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct WriterBatch {
     /// The writer, and the sequence number of the first message.
@@ -91,88 +88,64 @@ pub struct WriterBatch {
 pub struct MessageKey {
     /// The key.
     pub key: Bytes,
-    /// Whether the message deletes the key: a published message does so with an empty payload, an
-    /// extended message with a null payload.
+    /// Whether the message deletes the key.
     pub is_tombstone: bool,
 }
 
-/// The stored form of an extended message, without its payload.
-#[derive(Serialize, Deserialize)]
-pub(super) struct ExtendedFrame<'a> {
-    id: Cow<'a, Option<MessageId>>,
-    key: Cow<'a, Option<Bytes>>,
-    content_type: Cow<'a, Option<String>>,
-    headers: Cow<'a, [(String, Option<Bytes>)]>,
-    created: Option<WallTime>,
-    content: Content,
-    batch: Option<Cow<'a, WriterBatch>>,
-}
-
-/// The kind of payload after an extended message's frame. The order of the variants is the format.
-#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
-enum Content {
-    Null,
-    Payload,
-    /// A null payload, from feature level 11.
-    TombstoneCopy(TombstoneCopy),
-}
-
-impl<'a> ExtendedFrame<'a> {
-    pub(super) fn of(message: &'a ExtendedMessage, position: &'a BatchPosition) -> Self {
-        Self {
-            id: Cow::Borrowed(&message.id),
-            key: Cow::Borrowed(&message.key),
-            content_type: Cow::Borrowed(&message.content_type),
-            headers: Cow::Borrowed(&message.headers),
-            created: message.created,
-            content: match (&message.payload, message.tombstone_copy) {
-                (Some(_), _) => Content::Payload,
-                (None, Some(copy)) => Content::TombstoneCopy(copy),
-                (None, None) => Content::Null,
-            },
-            batch: match position {
-                BatchPosition::Last(batch) => batch.as_deref().map(Cow::Borrowed),
-                BatchPosition::Continued => None,
-            },
-        }
+impl Message {
+    /// A published message without a key or headers.
+    #[must_use]
+    pub fn published(id: MessageId, payload: impl Into<Bytes>) -> Self {
+        Self { id: Some(id), payload: Some(payload.into()), is_published: true, ..Self::default() }
     }
 
-    /// Combines the frame with the other parts of the entry at `offset`.
-    pub(super) fn open(
-        self,
-        payload: Bytes,
-        is_continued: bool,
-        offset: Offset,
-    ) -> Result<(ExtendedMessage, BatchPosition), &'static str> {
-        let has_payload = self.content == Content::Payload;
-        if !has_payload && !payload.is_empty() {
-            return Err("bytes follow a null payload");
-        }
-        let is_valid = |batch: &WriterBatch| {
-            (1..=offset.0 + 1).contains(&batch.count.into()) && batch.writer.sequence <= NUMBER_MAX
-        };
-        let position = match self.batch.map(Cow::into_owned) {
-            None if is_continued => BatchPosition::Continued,
-            Some(batch) if is_continued || !is_valid(&batch) => return Err("invalid writer batch"),
-            batch => BatchPosition::Last(batch.map(Box::new)),
-        };
-        let message = ExtendedMessage {
-            id: self.id.into_owned(),
-            key: self.key.into_owned(),
-            content_type: self.content_type.into_owned(),
-            headers: self.headers.into_owned(),
-            created: self.created,
-            payload: has_payload.then_some(payload),
-            tombstone_copy: match self.content {
-                Content::TombstoneCopy(copy) => Some(copy),
-                Content::Null | Content::Payload => None,
-            },
-        };
-        Ok((message, position))
+    /// Converts headers whose values are text.
+    #[must_use]
+    pub fn text_headers(
+        headers: impl IntoIterator<Item = (String, String)>,
+    ) -> Vec<(String, Option<Bytes>)> {
+        headers.into_iter().map(|(name, value)| (name, Some(value.into()))).collect()
     }
-}
 
-impl ExtendedMessage {
+    /// The key, if the message has one that is text.
+    #[must_use]
+    pub fn text_key(&self) -> Option<&str> {
+        str::from_utf8(self.key.as_ref()?).ok()
+    }
+
+    /// The payload, or no bytes if it is null.
+    #[must_use]
+    pub fn payload_bytes(&self) -> &[u8] {
+        self.payload.as_deref().unwrap_or_default()
+    }
+
+    /// Whether the message deletes its key. It does so with a null payload, or with an empty one if
+    /// it was published, because a publish cannot send null.
+    #[must_use]
+    pub fn is_tombstone(&self) -> bool {
+        let is_deletion = |payload: &Bytes| self.is_published && payload.is_empty();
+        self.key.is_some() && self.payload.as_ref().is_none_or(is_deletion)
+    }
+
+    /// Whether the message has a key or a producer, and so must keep its order.
+    #[must_use]
+    pub fn is_ordered(&self) -> bool {
+        self.key.is_some() || self.sequence.is_some()
+    }
+
+    /// The message's position in the key-hash space. It hashes the key, or else the producer, so
+    /// that a producer's sequence stays in one partition, or else the id.
+    #[must_use]
+    pub fn slot(&self) -> u64 {
+        self.ordered_slot().or_else(|| Some(self.id.as_ref()?.hash().slot())).unwrap_or_default()
+    }
+
+    /// The slot of the key, or else of the producer; `None` if the message has neither.
+    pub(super) fn ordered_slot(&self) -> Option<u64> {
+        let producer = || Some(self.sequence.as_ref()?.producer.as_str().as_bytes());
+        Some(IdHash::of(self.key.as_deref().or_else(producer)?).slot())
+    }
+
     /// The size of the message's variable parts in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
@@ -190,7 +163,7 @@ impl ExtendedMessage {
 
 impl Records {
     /// Decodes the records. Their keys, values and header values share one buffer.
-    pub fn messages(&self) -> impl Iterator<Item = ExtendedMessage> {
+    pub fn messages(&self) -> impl Iterator<Item = Message> {
         let mut reader = Reader(&self.plain);
         let share = |bytes: Option<&[u8]>| bytes.map(|bytes| self.plain.slice_ref(bytes));
         (0..self.summary().count).map(move |index| {
@@ -202,15 +175,9 @@ impl Records {
             });
             let headers = headers.collect();
             let created = record.created;
-            ExtendedMessage {
-                id: None,
-                key: share(record.key),
-                content_type: None,
-                headers,
-                created,
-                payload: share(record.value),
-                tombstone_copy: None,
-            }
+            let key = share(record.key);
+            let payload = share(record.value);
+            Message { key, headers, created, payload, ..Message::default() }
         })
     }
 }

@@ -22,9 +22,9 @@
 //!
 //! # Where to read on
 //!
-//! `append` and `follower_log` add entries on a leader and on a follower. `state` applies them,
-//! `checkpoint` stores the result, and `recovery` loads it after a restart. Nothing here does I/O:
-//! changes reach the disk as a [`WriteBatch`].
+//! `pack`, `append` and `follower_log` add entries on a leader and on a follower. `state` applies
+//! them, `checkpoint` stores the result, and `recovery` loads it after a restart. Nothing here does
+//! I/O: changes reach the disk as a [`WriteBatch`].
 
 mod active_producers;
 mod addressed;
@@ -47,16 +47,17 @@ mod cursor;
 mod cursor_change;
 mod dedup;
 mod delta;
-mod draft;
 mod entry;
 mod epoch_cache;
 mod follower_log;
+mod frame;
 mod gap;
 mod holes;
 mod id_list;
 mod id_queue;
 mod image;
 mod lag;
+mod lanes;
 mod leases;
 mod lost_ids;
 mod manifest;
@@ -67,6 +68,7 @@ mod partial_transactions;
 mod pending_cursors;
 mod producer_entries;
 mod producers;
+mod publish;
 mod range_set;
 mod ranges;
 mod recovery;
@@ -91,7 +93,7 @@ pub(crate) use append::DedupStatus;
 use backfill::BackfillState;
 pub use bounds::{Isolation, LogBounds};
 pub(crate) use cache::{CacheRead, EntryCache, EvictOutcome};
-pub use carried::{CARRIED_BYTES_MAX, CarriedMessage};
+pub use carried::{CARRIED_BYTES_MAX, CarriedFrame, CarriedMessage};
 pub(crate) use checkpoint::BadCheckpoint;
 pub use checkpoint::{Checkpoint, is_intact_checkpoint};
 pub use committed_offset::{CommitStamp, CommittedOffset, OFFSET_METADATA_BYTES_MAX, OffsetRecord};
@@ -104,33 +106,33 @@ pub use cursor::CURSOR_RUNS_MAX;
 pub(crate) use cursor::Cursor;
 pub(crate) use dedup::{DedupWindow, Eviction};
 pub use dedup::{WINDOW_IDS_MAX, WINDOW_MILLIS_MAX};
-pub(crate) use delta::{DeltaKind, StateDelta, ordered_slot};
-pub use draft::{Draft, Envelope, Period, PublishOptions, PublishRequest, RedriveConditions};
+pub(crate) use delta::{DeltaKind, StateDelta};
 pub use entry::{
     BadEntry, Body, HEADER_BYTES, Header, PAYLOAD_BYTES_MAX, RECORD_BYTES_MAX, Record, Timing,
     drop_partial_batch, peek_offset,
 };
 pub use epoch_cache::EPOCHS_MAX;
 pub(crate) use epoch_cache::{Divergence, find_divergence};
+pub use frame::{BatchPosition, Envelope};
 pub(crate) use gap::Gap;
 pub use id_list::{DedupRecord, IdList};
 use id_queue::{IdQueue, PREFETCHED_IDS};
 pub use image::{BadImage, PartitionImage, TransactionId};
 pub(crate) use lag::Lag;
+pub(crate) use lanes::Lanes;
+pub use lanes::{LaneBatch, LaneId, MovedLane};
 pub use leases::{LeaseChange, LeaseState};
 pub use manifest::Manifest;
-pub use message::{
-    AppendOptions, BatchPosition, ExtendedMessage, MessageKey, TombstoneCopy, WriterBatch,
-    WriterSequence,
-};
+pub use message::{AppendOptions, Message, MessageKey, TombstoneCopy, WriterBatch, WriterSequence};
 pub(crate) use ownership::Ownership;
 pub use ownership::{Assignment, CursorChange, CursorChangeKind};
 pub use pack::{KafkaBatch, KafkaTimes, PACK_MESSAGES_MAX, Pack};
-pub(crate) use pack::{PACK_MESSAGE_BYTES_MAX, Packing, Run};
+pub(crate) use pack::{PACK_MESSAGE_BYTES_MAX, Packing, Run, Staged};
 pub use partial_transactions::{AbortScan, PartialTransactions, RestoredTransactions};
 use pending_cursors::PendingCursors;
 pub use producers::PRODUCERS_MAX;
 use producers::Producers;
+pub use publish::{Period, PublishOptions, PublishRequest, RedriveConditions};
 pub(crate) use range_set::RangeSet;
 pub(crate) use ranges::{Barrier, INHERITANCE_IDS_MAX, INHERITANCE_PRODUCERS_MAX};
 pub use ranges::{
@@ -465,6 +467,7 @@ impl Replica {
             DeltaKind::Control(
                 ControlRecord::Trim { .. }
                 | ControlRecord::TrimCarrying { .. }
+                | ControlRecord::TrimCarryingAppended { .. }
                 | ControlRecord::Released { .. },
             ) => {
                 self.checkpointed.due = true;
@@ -721,6 +724,7 @@ impl Replica {
         }
         self.uncommitted_ids.check()?;
         self.state.dedup.check()?;
+        self.state.lanes.check()?;
         self.state.producers.check()?;
         self.state.ranges.check(self.state.end)?;
         self.state.writers.check()?;

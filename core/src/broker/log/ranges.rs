@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
+use super::lanes::MovedLane;
 use super::producers::PRODUCERS_MAX;
 use crate::cluster::layout::Transfer;
 use crate::cluster::topic::PARTITIONS_MAX;
@@ -34,6 +35,8 @@ pub enum RangeRecord {
     Acquired(Cession),
     /// A mirrored partition takes the barriers of its source in place of its own (rule F13a).
     Copied(BarrierList),
+    /// The receiver takes over lanes of writers (rule D9). Needs feature level 11.
+    InheritedLanes(Vec<MovedLane>),
 }
 
 /// The barriers of a partition, as another cluster copies them.
@@ -162,6 +165,7 @@ impl RangeState {
                 self.ceded = Some((transfer.clone(), Cession { donor, offset: end, stamp }));
             }
             RangeRecord::Inherited(inheritance) => self.inherit_producers(&inheritance.producers),
+            RangeRecord::InheritedLanes(_) => {}
             RangeRecord::Copied(list) if !list.fits(end) => {}
             // Several copiers may write a partition's barriers, and one of them may be late.
             RangeRecord::Copied(list) if self.has_barrier_after(list) => {

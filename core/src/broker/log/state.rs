@@ -24,12 +24,14 @@ use super::dedup::DedupWindow;
 use super::delta::{DeltaKind, StateDelta};
 use super::entry::Timing;
 use super::epoch_cache::LeaderEpochCache;
+use super::id_list::DedupRecord;
+use super::lanes::Lanes;
 use super::lost_ids::LostIds;
 use super::message::WriterBatch;
 use super::ownership::{CursorChange, CursorChangeKind};
 use super::producers::Producers;
 use super::range_set::RangeSet;
-use super::ranges::RangeState;
+use super::ranges::{RangeRecord, RangeState};
 use super::remote::{LocalLogStart, RemoteLog};
 use super::segment::Segment;
 use super::survivors::Survivors;
@@ -38,7 +40,7 @@ use super::transaction_peers::TransactionPeers;
 use super::transactions::Transactions;
 use super::writers::Writers;
 use crate::digest::Digest;
-use crate::ids::{ChangeIndex, EntryIndex, Epoch, Offset, Priority, SubscriptionId};
+use crate::ids::{ChangeIndex, EntryIndex, Epoch, MessageId, Offset, Priority, SubscriptionId};
 use crate::small_limits::Limit;
 use crate::time::WallTime;
 use crate::zoo::is_planted;
@@ -74,6 +76,7 @@ pub(crate) struct State {
     pub(crate) chain: u64,
     pub(crate) cursors: BTreeMap<SubscriptionId, Cursor>,
     pub(crate) dedup: DedupWindow,
+    pub(crate) lanes: Lanes,
     /// Replicas may differ in this, as they do in the damage that it records.
     pub(crate) lost_ids: Option<LostIds>,
     pub(crate) producers: Producers,
@@ -125,6 +128,7 @@ impl State {
         }
 
         self.age_lost_ids(delta);
+        self.lanes.apply(delta, self.time);
 
         // Entry times repeat while they are ahead of cluster time, and then make nothing due.
         let has_advanced = delta.time > self.time;
@@ -140,14 +144,14 @@ impl State {
         self.account_entry(delta);
         self.dedup.apply(delta);
         match &delta.kind {
-            DeltaKind::Message(_, timing, _) => {
+            DeltaKind::Message(..) => {
                 self.end = delta.end();
                 self.time_index.on_message(delta.time);
                 for message in delta.identified() {
                     if let Some(sequence) = message.sequence {
                         self.producers.insert(sequence, message.offset);
+                        self.producers.evict_excess();
                     }
-                    self.producers.evict_excess();
                 }
                 if let Some(batch) = &delta.batch {
                     self.writers.apply(batch, delta.last());
@@ -161,7 +165,7 @@ impl State {
                 if let Some(recipient) = &delta.recipient {
                     self.addressed.push(delta.offset, recipient);
                 }
-                self.schedule(delta.offset, timing);
+                delta.timings().for_each(|(offset, timing)| self.schedule(offset, &timing));
             }
             DeltaKind::Control(note) => self.apply_control(note),
         }
@@ -202,6 +206,18 @@ impl State {
         all.filter(move |(due, _)| *due > since).map(|&(_, offset)| offset)
     }
 
+    /// The offset of the message with this id, if it is stored here and its id is remembered.
+    pub(crate) fn find_message(&self, id: &MessageId) -> Option<Offset> {
+        let hash = id.hash();
+        let generated = || self.lanes.find(id, hash).filter(|known| known.partition.is_none());
+        self.dedup.find(hash).or_else(|| Some(generated()?.offset))
+    }
+
+    /// The memory of the dedup window and the lanes, as a number of ids.
+    pub(crate) fn remembered_ids(&self) -> usize {
+        self.dedup.len() + self.lanes.weight()
+    }
+
     /// The last stable offset: every message below it is committed or aborted for good.
     pub(crate) fn stable_end(&self) -> Offset {
         match self.transactions.first_undecided() {
@@ -237,10 +253,18 @@ impl State {
 
     fn apply_control(&mut self, note: &ControlRecord) {
         match note {
-            ControlRecord::Start { .. }
-            | ControlRecord::StartAfter { .. }
-            | ControlRecord::Dedup(_) => {}
-            ControlRecord::Range(record) => self.ranges.apply(record, self.end),
+            ControlRecord::Start { .. } | ControlRecord::StartAfter { .. } => {}
+            ControlRecord::Dedup(record) => {
+                if let DedupRecord::LanesEvicted { idle } = **record {
+                    self.lanes.remove_idle(idle);
+                }
+            }
+            ControlRecord::Range(record) => {
+                self.ranges.apply(record, self.end);
+                if let RangeRecord::InheritedLanes(lanes) = &**record {
+                    self.lanes.inherit(lanes);
+                }
+            }
             ControlRecord::CursorFixed { subscription, created, at } => {
                 self.fix_cursor(subscription, *created, *at);
             }
@@ -289,6 +313,10 @@ impl State {
             ControlRecord::Skip => self.trim(self.end),
             ControlRecord::Trim { below } => self.trim(*below),
             ControlRecord::TrimCarrying { below, carried, dropped } => {
+                let carried: Vec<_> = carried.iter().cloned().map(CarriedMessage::from).collect();
+                self.trim_carrying(*below, &carried, dropped);
+            }
+            ControlRecord::TrimCarryingAppended { below, carried, dropped } => {
                 self.trim_carrying(*below, carried, dropped);
             }
             // The segment's messages may have been trimmed during the upload.
@@ -492,6 +520,9 @@ impl State {
         (self.delayed.len(), self.recently_due.len(), self.priorities.len()).hash(hash);
         self.time_index.bytes().hash(hash);
         (self.dedup.len(), self.producers.len()).hash(hash);
+        if !self.lanes.is_empty() {
+            self.lanes.weight().hash(hash);
+        }
         if !self.ranges.is_empty() {
             self.ranges.hash(hash);
         }

@@ -250,9 +250,8 @@ pub(super) mod tests {
     use super::MarkerKind::{Begin, Commit};
     use super::*;
     use crate::broker::log::{
-        BatchPosition, Body, Compaction, CompactionOptions, CompactionScans, ControlRecord,
-        ExtendedMessage, Header, StateDelta, Timing, TransactionMarker, WriterBatch,
-        WriterSequence,
+        BatchPosition, Body, Compaction, CompactionOptions, CompactionScans, ControlRecord, Header,
+        Message, StateDelta, Timing, TransactionMarker, WriterBatch, WriterSequence,
     };
     use crate::ids::{ClusterId, Epoch, KafkaProducer, Offset, PartitionId};
 
@@ -269,16 +268,23 @@ pub(super) mod tests {
 
     impl Log {
         pub(crate) fn append(&mut self, body: &Body) {
+            let header = self.next_header(matches!(body, Body::Message(_)));
+            self.push(Record::seal(HOME.partition, header, body));
+        }
+
+        fn next_header(&self, is_message: bool) -> Header {
             let index = self.state.applied.next();
-            let header = Header {
+            Header {
                 epoch: Epoch(1),
                 index,
                 offset: self.state.end,
                 time: WallTime(index.0 + self.paused),
-                is_message: !matches!(body, Body::Note(_)),
+                is_message,
                 timing: Timing::default(),
-            };
-            let record = Record::seal(HOME.partition, header, body);
+            }
+        }
+
+        fn push(&mut self, record: Record) {
             self.state.apply(&StateDelta::read(&record).expect("a valid entry"));
             self.records.push(record);
         }
@@ -292,8 +298,9 @@ pub(super) mod tests {
         pub(crate) fn write(&mut self, id: u64) {
             let id = KafkaProducer { id, epoch: 0 }.writer_id();
             let writer = WriterSequence { id, epoch: 0, sequence: self.state.end.0 };
-            let batch = Some(Box::new(WriterBatch { writer, count: 1 }));
-            self.append(&Body::Extended(ExtendedMessage::default(), BatchPosition::Last(batch)));
+            let position = BatchPosition::Last(Some(Box::new(WriterBatch { writer, count: 1 })));
+            let header = self.next_header(true);
+            self.push(Record::seal_message(HOME.partition, header, &Message::default(), &position));
         }
 
         pub(crate) fn archive(&mut self) {

@@ -1,205 +1,252 @@
-//! The leader's path of an atomic batch: checks its conditions, deduplicates it, and appends it.
+//! The leader's path of every append: checks it, deduplicates it, and adds it to the log.
 //!
-//! The response waits for the batch's last entry, in the same way as that of a publish.
+//! 1. `accept` looks for the append's original (`duplicates`), checks a new one (`append_checks`),
+//!    and gives its messages the next offsets. A rejected append leaves nothing in the log.
+//! 2. `write_accepted` turns the accepted messages into entries, and passes them to replication.
+//!    Published messages that arrive together share their entries.
+//! 3. `pending_appends` responds when an entry is committed, or earlier if the topic allows it.
 //!
-//! Every check comes before the first append, so a rejected batch leaves nothing in the log.
-//!
-//! # A6. Message ids never split a batch
-//!
-//! A batch without a writer is a duplicate if all its messages have ids that are stored
-//! consecutively, in the same order. Any other batch with a known id is rejected.
-//!
-//! *Without it:* skipping the known messages stores part of a batch, and storing them breaks D1.
-
-use bytes::Bytes;
+//! A duplicate appends nothing. It waits for the commit of its original, which may still be lost.
 
 use super::Partition;
-use super::partition_log::PartitionLog;
+use super::append_checks::Capacity;
+use super::duplicates::Candidate;
+use super::pending_appends::PendingAppend;
 use super::redrive::{check_period, pass_other_keys};
-use super::transfer::check_slot;
-use crate::broker::command::{AppendBatch, Appended, CommandResponse};
+use super::transfer::SlotFilter;
+use crate::broker::append::{Append, Conditions, Content, Deduplication};
 use crate::broker::context::Context;
-use crate::broker::log::{
-    DedupStatus, ExtendedMessage, Pack, Packing, PublishOptions, WriterBatch,
-};
-use crate::broker::origin_headers::is_copy_id;
-use crate::broker::request::{ReplyTo, Response};
+use crate::broker::log::{AppendOptions, Message, Packing, Record, Run, Staged, WriterSequence};
+use crate::broker::request::Response;
+use crate::cluster::topic::Durability;
 use crate::error::{AppendError, Refused};
-use crate::ids::{IdHash, MessageId, Offset, Source};
+use crate::ids::{IdHash, MessageId, Offset};
 
-/// The additional rules for a Kafka producer's batch.
-#[derive(Debug, Default)]
-pub(in crate::broker) struct BatchOptions {
-    /// Whether the response waits for the commit, whatever the topic's durability level.
-    pub(super) awaits_commit: bool,
-    /// Whether the front end has checked the batch, as it was sent, against the topic's size limit.
-    pub(super) is_size_checked: bool,
-    /// Whether an unknown writer may start at any sequence number (rule Q9).
-    pub(super) resumes: bool,
-    /// The error for the batch, unless it is a duplicate.
-    pub(super) rejection: Option<Refused>,
-    /// The producer's records as they arrived, in place of the batch's messages.
-    pub(super) pack: Option<Pack>,
+/// The appends that one call has accepted, and the facts that hold throughout that call.
+struct Accepted {
+    packing: Packing,
+    capacity: Capacity,
+    /// Set if a key range of the topic has ever moved.
+    filter: Option<SlotFilter>,
+    /// The messages that have no entry yet.
+    run: Run,
+    records: Vec<Record>,
+    pending: Vec<PendingAppend>,
+    messages: u64,
+    payload_bytes: usize,
 }
 
 impl Partition {
-    /// Appends a batch, unless it is a duplicate or is rejected. The batch must be valid.
-    pub(in crate::broker) fn append_batch(
-        &mut self,
-        reply: ReplyTo,
-        batch: AppendBatch,
-        options: BatchOptions,
-        ctx: &mut Context<'_>,
-    ) {
-        match self.accept_batch(reply, batch, options, ctx) {
-            Ok(()) => {}
-            Err(refused) if may_be_stale(&refused) => {
-                self.fenced.respond(reply, Response::Refused(refused), &self.log, ctx);
+    /// Stores the appends that are neither duplicates nor rejected, in order. Each gets its own
+    /// response, and must be valid. Only published messages may come several at a time.
+    pub(in crate::broker) fn append(&mut self, appends: Vec<Append>, ctx: &mut Context<'_>) {
+        let is_published = |append: &Append| matches!(append.content, Content::One(..));
+        assert!(appends.len() == 1 || appends.iter().all(is_published), "a batch comes alone");
+
+        let messages = appends.iter().flat_map(|append| append.content.messages());
+        let ids: Vec<_> = messages.map(|one| one.id.as_ref().map(MessageId::hash)).collect();
+        self.log.replica.state.dedup.prefetch(ids.iter().flatten().copied());
+
+        let view = &ctx.resources.view;
+        let mut accepted = Accepted {
+            packing: Packing::of(view, &self.log.view),
+            filter: self.transfers.slot_filter(view, &self.log),
+            capacity: self.capacity(ctx),
+            run: Run::default(),
+            records: Vec::new(),
+            pending: Vec::with_capacity(appends.len()),
+            messages: 0,
+            payload_bytes: 0,
+        };
+        let mut later_ids = &ids[..];
+        for append in appends {
+            let reply = append.reply;
+            let own_ids;
+            (own_ids, later_ids) = later_ids.split_at(append.content.messages().len());
+            match self.accept(append, own_ids, &mut accepted, ctx) {
+                Ok(()) => {}
+                // The client may know the log of a newer leader, so this one must first confirm
+                // that it still leads (rule R9).
+                Err(refused) if may_be_stale(&refused) => {
+                    self.fenced.respond(reply, Response::Refused(refused), &self.log, ctx);
+                }
+                Err(refused) => ctx.refuse(reply, refused),
             }
-            Err(refused) => ctx.refuse(reply, refused),
         }
+        self.write_accepted(accepted, ctx);
     }
 
-    fn accept_batch(
+    /// Gives the messages of an append their offsets, unless it is a duplicate. `ids` has the hash
+    /// of each message's id.
+    fn accept(
         &mut self,
-        reply: ReplyTo,
-        batch: AppendBatch,
-        options: BatchOptions,
+        append: Append,
+        ids: &[Option<IdHash>],
+        accepted: &mut Accepted,
         ctx: &mut Context<'_>,
     ) -> Result<(), Refused> {
-        let BatchOptions { awaits_commit, is_size_checked, resumes, rejection, pack } = options;
+        let Append { reply, source, content, deduplication, conditions } = append;
+        let writer = match &deduplication {
+            Deduplication::Writer(writer) => Some(WriterSequence::clone(writer)),
+            Deduplication::Kafka(sender) => self.writer_of_producer(sender, ctx)?,
+            Deduplication::Ids | Deduplication::Lane(_) | Deduplication::Offset => None,
+        };
         self.log.check_leading()?;
-        let AppendBatch {
-            source,
-            messages,
-            writer,
-            mut expected_offset,
-            leader_epoch,
-            redrive,
-            options,
-        } = batch;
-        if leader_epoch.is_some_and(|epoch| epoch != self.log.replica.epoch()) {
+        if conditions.leader_epoch.is_some_and(|epoch| epoch != self.log.replica.epoch()) {
             return Err(Refused::Append(AppendError::LeaderEpochChanged));
         }
 
-        let count = pack.as_ref().map_or(messages.len() as u32, Pack::count);
-        let writer = writer.map(|writer| WriterBatch { writer, count });
-        let ids: Vec<_> = messages.iter().map(|one| one.id.as_ref().map(MessageId::hash)).collect();
-        if source == Source::NODE
-            && let ([message], [Some(id)]) = (&messages[..], &ids[..])
-            && let Some(filter) = self.transfers.slot_filter(&ctx.resources.view, &self.log)
-        {
-            // A dead letter is routed like a publish, so its retry follows a key range move.
-            let slot = message.key.as_deref().map_or(*id, IdHash::of).slot();
-            check_slot(&filter, message.key.as_deref(), slot, &ctx.resources.view, &self.log)?;
-            if let Some(original) = self.log.replica.state.dedup.find_inherited(*id) {
-                let appended = Appended { first: original.offset, duplicate: true };
-                ctx.respond(reply, Response::Command(CommandResponse::Appended(appended).into()));
-                return Ok(());
-            }
-        }
-
-        // The search for an original comes first. The retry of a stored batch must succeed even if
-        // a new batch would now be rejected.
-        let original = match self.log.find_original(writer.as_ref(), &messages, &ids) {
-            Err(Refused::Append(AppendError::UnknownWriter)) if resumes => Ok(None),
-            found => found,
+        // Duplicates are found before the checks for new messages. The retry of a stored append
+        // must succeed even if its expected offset has passed, or the disk is now full.
+        let candidate = Candidate {
+            source,
+            content: &content,
+            ids,
+            deduplication: &deduplication,
+            writer: writer.as_ref(),
         };
-        if let Ok(Some(last)) = original {
-            self.log.await_duplicate(reply, last, Some(count.into()), ctx);
+        let mut pending = PendingAppend::new(reply, &content, ctx);
+        let filter = accepted.filter.as_ref();
+        if let Some(original) = self.find_original(&candidate, filter, ctx)? {
+            self.log.await_original(pending, original, ctx);
             return Ok(());
         }
-        if let Some(refused) = rejection {
-            return Err(refused);
-        }
-        original?;
 
-        let conditions = redrive.unwrap_or_default();
-        if let Some(partition) = conditions.searched_partition
-            && let Some(expected) = &mut expected_offset
-            && let [ExtendedMessage { key: Some(key), .. }] = &messages[..]
-        {
-            pass_other_keys(partition, key, expected, &self.log)?;
-        }
-        let sizes = messages.iter().map(|one| one.payload.as_ref().map_or(0, Bytes::len));
-        let expectation = PublishOptions { expected: expected_offset, ..PublishOptions::default() };
-        let largest = if is_size_checked { 0 } else { sizes.clone().max().unwrap_or(0) };
-        self.validate_publish(source, largest, &expectation, ctx)?;
-        let bytes = pack.as_ref().map_or_else(|| sizes.sum(), Pack::payload_bytes);
-        if let Some(period) = conditions.period {
+        let expected = self.expected_offset(&content, &conditions, accepted, ctx)?;
+        self.check_append(&candidate, expected, &accepted.capacity, ctx)?;
+        if let Some(period) = conditions.redrive.and_then(|redrive| redrive.period) {
             check_period(period, ctx)?;
             ctx.resources.queue_counters.redriven += 1;
         }
 
-        // The messages of a pack have no options, and the state tracks a copy by its entry.
-        let is_copy = matches!(&messages[..], [message] if is_copy_id(message.id.as_ref()));
-        let may_pack = !is_copy && options.is_empty();
-        let mut messages = messages.into_iter().zip(ids).collect();
-        let ttl = self.log.view.config.ttl;
-        let pack = match pack {
-            None if may_pack => {
-                Packing::of(&ctx.resources.view, &self.log.view).take(&mut messages)
-            }
-            pack => pack,
-        };
-        let records = match pack {
-            Some(pack) => vec![self.log.replica.append_pack(pack, writer, ttl, ctx.cluster_time)],
-            None => {
-                self.log.replica.append_batch(messages, &options, writer, ttl, ctx.cluster_time)
-            }
-        };
-        self.log.uncounted.push(&records, count.into(), bytes);
-
-        if awaits_commit {
-            self.log.await_offset(
-                reply,
-                Offset(self.log.replica.log_end().0 - 1),
-                count.into(),
-                ctx,
-            );
-        } else {
-            self.log.await_commit(reply, &records, ctx);
-        }
-        self.log.write(records, ctx);
+        self.store(content, ids, &deduplication, writer, accepted, ctx)?;
+        pending.last = Offset(self.log.replica.log_end().0 - 1);
+        pending.awaits_commit = self.awaits_commit(&deduplication);
+        accepted.pending.push(pending);
         Ok(())
     }
-}
 
-impl PartitionLog {
-    /// Looks for an earlier copy of a batch: by its writer if it has one, and otherwise by its ids
-    /// (rule A6). Returns the offset of the copy's last message.
-    fn find_original(
-        &self,
-        writer: Option<&WriterBatch>,
-        messages: &[ExtendedMessage],
-        ids: &[Option<IdHash>],
+    /// The offset that the append's first message must get, if any.
+    fn expected_offset(
+        &mut self,
+        content: &Content,
+        conditions: &Conditions,
+        accepted: &mut Accepted,
+        ctx: &Context<'_>,
     ) -> Result<Option<Offset>, Refused> {
-        if let Some(batch) = writer {
-            match self.replica.find_batch(batch) {
-                Ok(DedupStatus::New) => {}
-                Ok(status) => return Ok(status.offset()),
-                // The sender takes this error as proof that the batch is stored (rule A4).
-                Err(AppendError::SequencePassed { .. }) if !self.replica.has_committed(batch) => {
-                    return Err(Refused::NotReady);
+        let Some(mut expected) = conditions.expected_offset else { return Ok(None) };
+        // A redriven dead letter conflicts only with later messages of its own key, so its expected
+        // offset may pass over those of other keys.
+        if let Some(partition) = conditions.redrive.as_ref().and_then(|it| it.searched_partition)
+            && let [Message { key: Some(key), .. }] = content.messages()
+        {
+            // Staged messages are not in the cache yet.
+            self.end_run(None, accepted, ctx);
+            pass_other_keys(partition, key, &mut expected, &self.log)?;
+        }
+        Ok(Some(expected))
+    }
+
+    /// Adds new messages to the log, in memory. It fails only for a malformed copy.
+    fn store(
+        &mut self,
+        content: Content,
+        ids: &[Option<IdHash>],
+        deduplication: &Deduplication,
+        writer: Option<WriterSequence>,
+        accepted: &mut Accepted,
+        ctx: &mut Context<'_>,
+    ) -> Result<(), Refused> {
+        match content {
+            Content::One(message, options) => {
+                self.record_sequence(&message, accepted.filter.as_ref(), ctx);
+                let mut staged = self.staged(message, ids[0], options, accepted, ctx);
+                if let Deduplication::Lane(batch) = deduplication
+                    && accepted.packing.has_level_11
+                {
+                    staged.lane = Some(*batch);
                 }
-                Err(error) => return Err(Refused::Append(error)),
+                if accepted.run.ends_before(&staged) {
+                    self.end_run(None, accepted, ctx);
+                }
+                self.log.replica.stage(&mut accepted.run, staged);
+            }
+            Content::Batch(messages, options) => {
+                for (at, message) in messages.into_iter().enumerate() {
+                    let options = options.get(at).copied().unwrap_or_default();
+                    let staged = self.staged(message, ids[at], options, accepted, ctx);
+                    self.log.replica.stage(&mut accepted.run, staged);
+                }
+                self.end_run(writer, accepted, ctx);
+            }
+            Content::Records(pack) => {
+                accepted.messages += u64::from(pack.count());
+                accepted.payload_bytes += pack.payload_bytes();
+                let replica = &mut self.log.replica;
+                let now = ctx.cluster_time;
+                let timing =
+                    replica.timing(&AppendOptions::default(), self.log.view.config.ttl, now);
+                accepted.records.push(replica.append_pack(*pack, writer, timing, now));
+            }
+            Content::Copies(copy) => {
+                let (records, messages, bytes) = self.append_copies(&copy, ctx)?;
+                accepted.records.extend(records);
+                accepted.messages += messages;
+                accepted.payload_bytes += bytes;
             }
         }
+        Ok(())
+    }
 
-        let offsets = ids.iter().map(|id| self.replica.find((*id)?).offset());
-        let mut known = messages.iter().zip(offsets.clone());
-        let Some((id, first)) = known.find_map(|(one, offset)| one.id.as_ref().zip(offset)) else {
-            return Ok(None);
-        };
+    /// Counts a new message, and applies its options.
+    fn staged(
+        &self,
+        mut message: Message,
+        id: Option<IdHash>,
+        options: AppendOptions,
+        accepted: &mut Accepted,
+        ctx: &Context<'_>,
+    ) -> Staged {
+        accepted.messages += 1;
+        accepted.payload_bytes += message.payload_bytes().len();
+        message.tombstone_copy = options.tombstone_copy;
+        let timing = self.log.replica.timing(&options, self.log.view.config.ttl, ctx.cluster_time);
+        Staged { message, id, timing, lane: None }
+    }
 
-        // The batch is a retry only if all its ids are stored at consecutive offsets. After a
-        // partial match, it can be neither confirmed nor appended as a whole.
-        let end = first.0 + ids.len() as u64;
-        if writer.is_none() && offsets.eq((first.0..end).map(|offset| Some(Offset(offset)))) {
-            Ok(Some(Offset(end - 1)))
-        } else {
-            Err(Refused::Append(AppendError::DuplicateId(id.clone(), first)))
+    fn end_run(
+        &mut self,
+        writer: Option<WriterSequence>,
+        accepted: &mut Accepted,
+        ctx: &Context<'_>,
+    ) {
+        let Accepted { run, packing, records, .. } = accepted;
+        self.log.replica.append_run(run, writer, *packing, ctx.cluster_time, records);
+    }
+
+    /// Whether the response waits for the commit, whatever the topic's durability level.
+    fn awaits_commit(&self, deduplication: &Deduplication) -> bool {
+        match deduplication {
+            Deduplication::Kafka(sender) => {
+                let is_leader_only = self.log.view.config.durability == Durability::Leader;
+                sender.is_transactional || sender.needs_replicas && is_leader_only
+            }
+            Deduplication::Offset => true,
+            Deduplication::Ids | Deduplication::Lane(_) | Deduplication::Writer(_) => false,
         }
+    }
+
+    fn write_accepted(&mut self, mut accepted: Accepted, ctx: &mut Context<'_>) {
+        self.end_run(None, &mut accepted, ctx);
+        let Accepted { records, pending, messages, payload_bytes, .. } = accepted;
+        if records.is_empty() {
+            return;
+        }
+        self.log.uncounted.push(&records, messages, payload_bytes);
+        // The appends must be waiting before the write: under `leader` durability, it responds to
+        // them.
+        self.log.await_entries(pending, &records, ctx);
+        self.log.write(records, ctx);
     }
 }
 

@@ -7,8 +7,10 @@ use super::Partition;
 use super::partition_log::PartitionLog;
 use super::retention::Retention;
 use crate::broker::context::{Context, ReadPurpose};
-use crate::broker::log::{Body, CARRIED_BYTES_MAX, CacheRead, CarriedMessage, Record};
+use crate::broker::expansions::PageRequest;
+use crate::broker::log::{CARRIED_BYTES_MAX, CacheRead, CarriedMessage, Record};
 use crate::ids::Offset;
+use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::small_limits::Limit;
 use crate::zoo::is_planted;
 
@@ -72,11 +74,14 @@ impl CarryState {
             if trim.unread.front() != Some(&header.offset) {
                 continue;
             }
-            let Ok(Body::Message(draft)) = record.body() else {
+            // A mirror at feature level 10 may have copied a delayed message that it cannot carry.
+            let has_level = ctx.resources.view.level >= SAFE_DEFAULTS_LEVEL;
+            let stored = record.message().ok().flatten();
+            let Some(message) = stored.filter(|message| message.is_published || has_level) else {
                 is_stuck = true;
                 break;
             };
-            let message = CarriedMessage::new(header, draft);
+            let message = CarriedMessage::new(header, message);
             let bytes = message.bytes();
             if log.replica.state.carried.bytes() + trim.bytes + bytes > CARRIED_BYTES_MAX.get() {
                 self.blocked = Some((header.offset, bytes));
@@ -151,7 +156,7 @@ impl Partition {
             };
             let offsets = trim.unread.iter().zip(from.0..).take(READ_MESSAGES_MAX.get());
             let count = offsets.take_while(|(offset, next)| offset.0 == *next).count();
-            match self.log.replica.read(from, count, bytes_max) {
+            match self.log.read_cache(PageRequest::new(from, count, bytes_max), ctx) {
                 CacheRead::Hit(records) => {
                     self.carrying.collect_carried(&records, &mut self.log, &mut self.retention, ctx)
                 }

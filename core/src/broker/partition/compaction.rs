@@ -45,7 +45,7 @@ use super::partition_log::PartitionLog;
 use crate::broker::command::{CommandResponse, CompactCommand};
 use crate::broker::context::{Context, ReadPurpose};
 use crate::broker::log::{
-    CompactionRecord, CompactionRound, ControlRecord, EvictOutcome, LocalLogStart, Packing, Record,
+    CompactionRecord, CompactionRound, ControlRecord, EvictOutcome, LocalLogStart, Record,
 };
 use crate::broker::request::{ReplyTo, Response};
 use crate::ids::{EntryIndex, Offset};
@@ -362,9 +362,7 @@ impl LocalCompaction {
         match page.map(|page| running.round.on_page(log.view.id, page, &log.replica.state)) {
             Some(Ok(blocks)) => {
                 // Survivors of packs would otherwise grow past the topic's size limit (rule A9).
-                let view = &ctx.resources.view;
-                let compresses = Packing::of(view, &log.view).is_on()
-                    || log.replica.state.create_times.is_some();
+                let compresses = !log.view.topic.is_internal();
                 let append = |block| log.replica.append_block(block, compresses, time);
                 let records: Vec<Record> = blocks.into_iter().map(append).collect();
                 let sizes = records.iter().map(|record| (record.header().index, record.len()));

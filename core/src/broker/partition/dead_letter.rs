@@ -3,18 +3,15 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::Partition;
 use super::partition_log::PartitionLog;
 use crate::broker::command::{CommandResponse, FailureReport};
-use crate::broker::context::{Context, DeadLetterMessage, DeadLetterSource, ReadPurpose};
+use crate::broker::context::{Context, DeadLetterSource, ReadPurpose};
 use crate::broker::delivery::{ConsumerId, DeadLetter, Deliveries};
 use crate::broker::expansions::PageRequest;
 use crate::broker::handler_errors::FailedMessage;
 use crate::broker::log::{
-    Body, CacheRead, Draft, Envelope, ExtendedMessage, Header, PublishOptions, PublishRequest,
-    Record, Timing,
+    CacheRead, Header, Message, PublishOptions, PublishRequest, Record, Timing,
 };
 use crate::broker::request::{AckToken, ReplyTo, Response};
 use crate::cluster::dead_letter_route::DeadLetterRoute;
@@ -142,7 +139,7 @@ pub(super) fn publish_dead_letter(
     let Some(source) = original.as_ref().and_then(|one| confirm_route(one, log, ctx)) else {
         return deliveries.on_dead_letter_done(&dead_letter, false, now);
     };
-    let body = original.map(|record| (*record.header(), record.body()));
+    let original = original.and_then(|record| Some((*record.header(), record.message().ok()??)));
     let error = ctx.resources.handler_errors.get(&FailedMessage {
         partition: log.view.id,
         offset: dead_letter.offset,
@@ -150,19 +147,17 @@ pub(super) fn publish_dead_letter(
         created: dead_letter.created,
         restarts: dead_letter.restarts,
     });
-    let made = body.and_then(|(header, body)| {
-        Some((header, dead_letter_of(&dead_letter, &header, body.ok()?, error, log)?))
-    });
-    let (Some((header, (draft, extended))), Some(topic)) = (made, dead_letter_topic(log)) else {
+    let (Some((header, original)), Some(topic)) = (original, dead_letter_topic(log)) else {
         return deliveries.on_dead_letter_done(&dead_letter, false, now);
     };
+    let message = dead_letter_of(&dead_letter, &header, original, error, log);
     if is_planted("buried-after-done") {
         deliveries.on_dead_letter_done(&dead_letter, true, now);
     }
     let origin = DeadLetterSource { partition: log.view.id, dead_letter };
     let options = PublishOptions { priority: header.timing.priority, ..PublishOptions::default() };
-    let request = PublishRequest { source, topic, draft, options };
-    ctx.resources.dead_letters.push(origin, DeadLetterMessage { request, extended });
+    let request = PublishRequest { source, topic, message, options };
+    ctx.resources.dead_letters.push(origin, request);
 }
 
 /// Returns the source under which a dead letter is sent, unless its route is now paused.
@@ -182,37 +177,20 @@ fn confirm_route(original: &Record, log: &PartitionLog, ctx: &mut Context<'_>) -
     gate.confirm(&route, original.len(), view, ctx.now.wall).then_some(source)
 }
 
-/// Builds the dead letter for a message, in the message's own form. Its id is derived from its
-/// origin, so that retries are deduplicated. For an extended message, the draft only has the
-/// id.
+/// Builds the dead letter for a message. Its id is derived from its origin, so that retries are
+/// deduplicated.
 fn dead_letter_of(
     dead_letter: &DeadLetter,
     header: &Header,
-    body: Body,
+    mut message: Message,
     error: Option<&str>,
     log: &PartitionLog,
-) -> Option<(Draft, Option<ExtendedMessage>)> {
-    match body {
-        Body::Message(Draft { mut envelope, payload }) => {
-            let original = Some(&envelope.id);
-            let sequence = envelope.sequence.take();
-            let origin = origin_headers(dead_letter, header, original, sequence, error, log);
-            add_origin(&mut envelope.headers, origin);
-            envelope.id = dead_letter_id(dead_letter, header, original, log);
-            Some((Draft { envelope, payload }, None))
-        }
-        Body::Extended(mut message, _) => {
-            let origin = origin_headers(dead_letter, header, message.id.as_ref(), None, error, log);
-            let origin = origin.map(|(name, value)| (name, Some(Bytes::from(value))));
-            add_origin(&mut message.headers, origin);
-            let id = dead_letter_id(dead_letter, header, message.id.as_ref(), log);
-            message.id = Some(id.clone());
-            let envelope =
-                Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
-            Some((Draft { envelope, payload: Bytes::new() }, Some(message)))
-        }
-        Body::Note(_) => None,
-    }
+) -> Message {
+    let sequence = message.sequence.take();
+    let origin = origin_headers(dead_letter, header, message.id.as_ref(), sequence, error, log);
+    add_origin(&mut message, origin);
+    message.id = Some(dead_letter_id(dead_letter, header, message.id.as_ref(), log));
+    message
 }
 
 /// The headers that describe the origin of a dead letter.
@@ -272,9 +250,10 @@ fn dead_letter_id(
 
 /// Adds the origin headers. A message that is already a dead letter keeps those of its first
 /// origin.
-fn add_origin<V>(headers: &mut Vec<(String, V)>, origin: impl Iterator<Item = (String, V)>) {
+fn add_origin(message: &mut Message, origin: impl Iterator<Item = (String, String)>) {
+    let headers = &mut message.headers;
     if !headers.iter().any(|(name, _)| name == HEADERS[1]) {
         headers.retain(|(name, _)| HEADERS.iter().chain(&ATTRIBUTES).all(|own| own != name));
-        headers.extend(origin);
+        headers.extend(Message::text_headers(origin));
     }
 }

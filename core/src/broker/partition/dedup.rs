@@ -21,7 +21,8 @@ impl Partition {
         }
     }
 
-    /// Shortens the window to about `kept` ids, on all replicas.
+    /// Shortens the window or the lanes towards `kept` ids in all, on all replicas. Each may keep
+    /// half, and whatever the other leaves, so chosen ids never displace a small table of lanes.
     pub(in crate::broker) fn evict_ids(
         &mut self,
         kept: usize,
@@ -29,11 +30,17 @@ impl Partition {
     ) -> Option<Eviction> {
         let state = &self.log.replica.state;
         let idle = ctx.cluster_time.0.saturating_sub(state.time.0);
-        let eviction = state.dedup.eviction(kept, EVICTED_AGE_MIN, idle)?;
+        let lanes_kept = (kept / 2).max(kept.saturating_sub(state.dedup.len()));
+        let window_kept = kept - state.lanes.weight().min(lanes_kept);
+        let of_lanes = state.lanes.eviction(lanes_kept, EVICTED_AGE_MIN, idle);
+        let of_lanes = of_lanes.map(|it| (DedupRecord::LanesEvicted { idle: it.age }, it));
+        let of_window = state.dedup.eviction(window_kept, EVICTED_AGE_MIN, idle);
+        let of_window = of_window.map(|(below, it)| (DedupRecord::Evicted { below }, it));
+        let (record, eviction) = of_lanes.into_iter().chain(of_window).max_by_key(|it| it.1.ids)?;
         if !self.may_write_dedup_record(ctx) {
             return None;
         }
-        self.write_dedup_record(DedupRecord::Evicted { below: eviction.below }, ctx);
+        self.write_dedup_record(record, ctx);
         Some(eviction)
     }
 

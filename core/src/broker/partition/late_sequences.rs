@@ -8,8 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::broker::log::{Envelope, PRODUCERS_MAX};
-use crate::broker::request::slot;
+use crate::broker::log::{Message, PRODUCERS_MAX};
 use crate::cluster::layout::{MovedKeys, PendingMove};
 use crate::ids::ProducerId;
 use crate::time::Time;
@@ -48,28 +47,28 @@ impl LateSequences {
     }
 
     /// Whether the message is in a tracked range, and above its producer's latest in that range.
-    pub(super) fn is_new(&self, envelope: &Envelope) -> bool {
-        let Some(sequence) = &envelope.sequence else { return false };
+    pub(super) fn is_new(&self, message: &Message) -> bool {
+        let Some(sequence) = &message.sequence else { return false };
         let is_above = |latest: &u64| sequence.number > *latest;
-        let tracked = self.position(envelope).map(|at| &self.0[at]);
+        let tracked = self.position(message).map(|at| &self.0[at]);
         tracked.is_some_and(|one| one.latest.get(&sequence.producer).is_none_or(is_above))
     }
 
     /// Records a message that is being appended.
-    pub(super) fn record(&mut self, envelope: &Envelope, now: Time) {
-        let Some(sequence) = &envelope.sequence else { return };
-        if let Some(at) = self.position(envelope) {
+    pub(super) fn record(&mut self, message: &Message, now: Time) {
+        let Some(sequence) = &message.sequence else { return };
+        if let Some(at) = self.position(message) {
             self.0[at].latest.insert(sequence.producer.clone(), sequence.number);
         }
         self.0.retain(|one| now < one.until && one.latest.len() <= PRODUCERS_MAX);
     }
 
-    fn position(&self, envelope: &Envelope) -> Option<usize> {
+    fn position(&self, message: &Message) -> Option<usize> {
         if self.0.is_empty() {
             return None;
         }
-        let slot = slot(envelope);
-        let key = envelope.key.as_deref().map(str::as_bytes);
+        let slot = message.slot();
+        let key = message.key.as_deref();
         self.0.iter().position(|one| one.keys.contains(key, slot))
     }
 }

@@ -11,14 +11,15 @@
 
 use super::Partition;
 use super::partition_log::PartitionLog;
+use crate::broker::append::Append;
 use crate::broker::command::{CommandResponse, MirrorCommand, MirrorCopy, MirrorEnd};
 use crate::broker::context::Context;
-use crate::broker::log::{Copied, Packing, PublishOptions};
+use crate::broker::log::{Copied, Packing, Record};
 use crate::broker::request::{ReplyTo, Response};
 use crate::broker::tombstone_copies::may_need_copies;
 use crate::cluster::metadata::WriteMode;
 use crate::error::{AppendError, Refused};
-use crate::ids::{NUMBER_MAX, Offset, Source};
+use crate::ids::{NUMBER_MAX, Offset};
 use crate::time::WallTime;
 use crate::zoo::is_planted;
 
@@ -30,7 +31,10 @@ impl Partition {
         ctx: &mut Context<'_>,
     ) {
         let outcome = self.log.check_leading().and_then(|()| match command {
-            MirrorCommand::Copy(copy) => self.copy(reply, &copy, ctx),
+            MirrorCommand::Copy(copy) => {
+                self.append(vec![Append::of_mirror(reply, copy)], ctx);
+                Ok(())
+            }
             MirrorCommand::Skip { token, from, to } => self.skip(reply, token, from, to, ctx),
             MirrorCommand::End => self.report_end(reply, ctx),
             MirrorCommand::Cursor { token, command } => {
@@ -43,39 +47,26 @@ impl Partition {
         }
     }
 
-    fn copy(
+    /// Appends a source's entries in memory. Returns the new entries, and the number and the size
+    /// of the copied messages.
+    pub(super) fn append_copies(
         &mut self,
-        reply: ReplyTo,
         copy: &MirrorCopy,
         ctx: &mut Context<'_>,
-    ) -> Result<(), Refused> {
-        self.check_mirror(copy.token, copy.from, ctx)?;
+    ) -> Result<(Vec<Record>, u64, usize), Refused> {
         let packing = Packing::of_copies(&ctx.resources.view, &self.log.view);
         let invalid = |_| Refused::Append(AppendError::InvalidCopy);
         let entries = copy.open().map_err(invalid)?;
         let messages = Copied::decode(copy.source, &entries, packing).map_err(invalid)?;
-        let mut copied = 0;
-        let mut bytes = 0;
-        for entry in &entries {
-            copied += entry.count();
-            bytes += entry.len();
-        }
         if self.log.replica.serving() && may_need_copies(&ctx.resources.view, &self.log.view.topic)
         {
             // The copies do not show whether Kafka producers wrote them.
             self.producer_records.start_create_time_index(&mut self.log, ctx);
         }
-        let count = copy.until.0 - copy.from.0;
-        let records = self.log.replica.append_copies(
-            messages,
-            copy.from..copy.until,
-            packing,
-            ctx.cluster_time,
-        );
-        self.log.uncounted.push(&records, copied, bytes);
-        self.log.await_offset(reply, Offset(self.log.replica.log_end().0 - 1), count, ctx);
-        self.log.write(records, ctx);
-        Ok(())
+        let offsets = copy.from..copy.until;
+        let records = self.log.replica.append_copies(messages, offsets, packing, ctx.cluster_time);
+        let copied = entries.iter().map(Record::count).sum();
+        Ok((records, copied, entries.iter().map(Record::len).sum()))
     }
 
     fn skip(
@@ -86,7 +77,7 @@ impl Partition {
         to: Offset,
         ctx: &mut Context<'_>,
     ) -> Result<(), Refused> {
-        self.check_mirror(token, from, ctx)?;
+        self.check_mirror(token, from, &self.capacity(ctx), ctx)?;
         if to <= from || to.0 > NUMBER_MAX / 2 {
             return Err(Refused::Append(AppendError::InvalidCopy));
         }
@@ -121,21 +112,6 @@ impl Partition {
             ctx,
         );
         Ok(())
-    }
-
-    /// Checks that this mirror may write, and that the log ends at `from` (rules F10, F11).
-    fn check_mirror(&self, token: u64, from: Offset, ctx: &Context<'_>) -> Result<(), Refused> {
-        if self.log.write_mode(ctx) != WriteMode::Mirror(token)
-            && !is_planted("promoted-topic-copies")
-        {
-            return Err(Refused::Append(AppendError::NotMirrored));
-        }
-        let is_repeat = from < self.log.replica.log_end() && is_planted("mirror-copy-repeated");
-        let options = PublishOptions {
-            expected: if is_repeat { None } else { Some(from) },
-            ..PublishOptions::default()
-        };
-        self.validate_append(Source::NODE, 0, &options, ctx)
     }
 }
 

@@ -6,8 +6,8 @@
 //! reach any job: a commit, a change of role, and the end of a read. The shard calls it with a
 //! `Context`, through which it emits effects and responses.
 //!
-//! To follow a message, read `publish`, which appends it, and then `replicate`, which commits and
-//! applies it. `read` and `pull` deliver it.
+//! To follow a message, read `append`, which adds it to the log, and then `replicate`, which
+//! commits and applies it. `read` and `pull` deliver it.
 //!
 //! A leader is *leading* once it has appended its epoch's `Start` entry, and may then append. It is
 //! *serving* once that entry is committed. Only then does its state include everything that earlier
@@ -15,6 +15,7 @@
 
 mod access;
 mod append;
+mod append_checks;
 mod archive;
 mod archive_compaction;
 mod backup;
@@ -27,6 +28,7 @@ mod cursor;
 mod cut;
 mod dead_letter;
 mod dedup;
+mod duplicates;
 mod fencing;
 mod follower_read;
 mod handover;
@@ -40,9 +42,9 @@ mod local_retention;
 mod mirror;
 mod origin_sequences;
 mod partition_log;
+mod pending_appends;
 mod position;
 mod produce;
-mod publish;
 mod publish_counts;
 mod pull;
 mod purged_entries;
@@ -59,10 +61,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::context::{Context, Fetch, ReadPurpose};
-pub(super) use append::BatchOptions;
 pub(super) use dead_letter::DEAD_LETTERS_MAX;
 use partition_log::PartitionLog;
-pub(super) use publish::PUBLISH_WAIT;
+pub(super) use pending_appends::PUBLISH_WAIT;
 pub(super) use read::FETCHES_MAX;
 
 use super::delivery::{ConsumerId, Deliveries, attempt_records};
@@ -269,16 +270,11 @@ impl Partition {
         self.archiving.on_entry_committed(delta);
         self.deliveries.trim_priorities(&self.log.replica.state.priorities);
         match &delta.kind {
-            DeltaKind::Message(_, timing, _) => {
+            DeltaKind::Message(..) => {
                 self.log.complete_publishes(delta.index, ctx);
-                if serving {
-                    let now = ctx.cluster_time;
-                    self.deliveries.on_message_committed(
-                        delta.offset,
-                        timing.due,
-                        timing.priority,
-                        now,
-                    );
+                let now = ctx.cluster_time;
+                for (offset, timing) in delta.timings().filter(|_| serving) {
+                    self.deliveries.on_message_committed(offset, timing.due, timing.priority, now);
                 }
             }
             DeltaKind::Control(ControlRecord::CursorFixed { subscription, .. }) if serving => {
@@ -307,9 +303,10 @@ impl Partition {
             DeltaKind::Control(ControlRecord::Trim { .. } | ControlRecord::Skip) => {
                 self.retention.on_trim_committed(&[], &self.log, &mut self.deliveries, ctx)
             }
-            DeltaKind::Control(ControlRecord::TrimCarrying { dropped, .. }) => {
-                self.retention.on_trim_committed(dropped, &self.log, &mut self.deliveries, ctx)
-            }
+            DeltaKind::Control(
+                ControlRecord::TrimCarrying { dropped, .. }
+                | ControlRecord::TrimCarryingAppended { dropped, .. },
+            ) => self.retention.on_trim_committed(dropped, &self.log, &mut self.deliveries, ctx),
             DeltaKind::Control(ControlRecord::Range(record)) => {
                 self.transfers.on_range_committed(
                     delta.index,

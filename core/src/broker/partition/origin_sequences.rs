@@ -6,8 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::broker::log::{Envelope, PRODUCERS_MAX};
-use crate::broker::request::slot;
+use crate::broker::log::{Message, PRODUCERS_MAX};
 use crate::cluster::metadata::View;
 use crate::ids::{ProducerId, Sequence, TopicName};
 
@@ -32,10 +31,10 @@ struct TrackedProducer {
 }
 
 /// Returns the origin of a message that has a sequence number.
-pub(super) fn origin_of(view: &View, topic: &TopicName, envelope: &Envelope) -> Option<u32> {
-    envelope.sequence.as_ref()?;
-    let key = envelope.key.as_deref().map(str::as_bytes);
-    Some(view.partitions.get(&view.origin_partition(topic, key, || slot(envelope))?)?.number)
+pub(super) fn origin_of(view: &View, topic: &TopicName, message: &Message) -> Option<u32> {
+    message.sequence.as_ref()?;
+    let key = message.key.as_deref();
+    Some(view.partitions.get(&view.origin_partition(topic, key, || message.slot())?)?.number)
 }
 
 impl OriginSequences {

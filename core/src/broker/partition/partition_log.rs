@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::health::HealthTimers;
-use super::publish::PendingPublishes;
+use super::pending_appends::PendingAppends;
 use super::publish_counts::UncountedAppends;
 use crate::broker::log::{EvictOutcome, Replica};
 use crate::broker::replication::Replication;
@@ -28,7 +28,7 @@ pub(in crate::broker) struct PartitionLog {
     /// Entries that are not known to be committed, with their sizes.
     pub(super) uncommitted: VecDeque<(EntryIndex, usize)>,
     pub(super) uncommitted_bytes: usize,
-    pub(super) publishes: PendingPublishes,
+    pub(super) publishes: PendingAppends,
     pub(super) uncounted: UncountedAppends,
     pub(super) health_timers: HealthTimers,
     /// While this replica serves, the time of the topic's restore, or 0. No message counts as older
@@ -49,7 +49,7 @@ impl PartitionLog {
             unsynced: VecDeque::new(),
             uncommitted: VecDeque::new(),
             uncommitted_bytes: 0,
-            publishes: PendingPublishes::default(),
+            publishes: PendingAppends::default(),
             uncounted: UncountedAppends::default(),
             health_timers: HealthTimers::default(),
             restored_at: WallTime(0),

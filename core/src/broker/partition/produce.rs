@@ -1,20 +1,20 @@
-//! The leader's path of Kafka producers' batches and of transaction markers (rules Q1, Y2, Y3).
+//! The leader's rules for Kafka producers' batches, and its path of transaction markers
+//! (rules Q1, Y2, Y3).
 
 use std::collections::VecDeque;
 
 use super::Partition;
-use super::append::BatchOptions;
 use super::partition_log::PartitionLog;
-use crate::broker::command::{AppendBatch, CommandResponse};
+use crate::broker::append::KafkaSender;
+use crate::broker::command::CommandResponse;
 use crate::broker::context::Context;
 use crate::broker::log::{
     ActiveProducer, ControlRecord, LatestTransaction, MarkerKind, OPEN_TRANSACTIONS_MAX,
     TRANSACTION_RANGES_MAX, TransactionMarker, WriterSequence,
 };
-use crate::broker::request::{ProducerBatch, ReplyTo, Response};
-use crate::cluster::topic::Durability;
+use crate::broker::request::{ReplyTo, Response};
 use crate::error::{AppendError, Refused};
-use crate::ids::{EntryIndex, KafkaProducer, PartitionId, ProducerId};
+use crate::ids::{EntryIndex, KafkaProducer, Offset, PartitionId, ProducerId};
 use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::small_limits::Limit;
 use crate::time::Time;
@@ -135,42 +135,39 @@ impl ProducerRecords {
 }
 
 impl Partition {
-    /// Appends a producer's batch, unless it is a duplicate or is rejected. It must be valid.
-    pub(in crate::broker) fn produce(
+    /// Prepares the partition for a producer's batch, and returns its writer if it has one.
+    pub(super) fn writer_of_producer(
         &mut self,
-        reply: ReplyTo,
-        batch: ProducerBatch,
+        sender: &KafkaSender,
         ctx: &mut Context<'_>,
-    ) {
+    ) -> Result<Option<WriterSequence>, Refused> {
         // The state lacks the markers of earlier epochs until this epoch's first entry commits.
         if !self.log.replica.serving() {
-            return ctx.refuse(reply, self.log.not_serving());
+            return Err(self.log.not_serving());
         }
-        let ProducerBatch {
-            source,
-            messages,
-            producer,
-            is_transactional,
-            needs_replicas,
-            pack,
-            resumes,
-        } = batch;
         self.producer_records.start_create_time_index(&mut self.log, ctx);
-        let producer =
-            if is_transactional || !is_planted("producer-id-ignored") { producer } else { None };
-        let writer = producer.map(|(producer, sequence)| writer_of(producer, sequence, &self.log));
-        let is_leader_only = self.log.view.config.durability == Durability::Leader;
-        let options = BatchOptions {
-            awaits_commit: is_transactional || needs_replicas && is_leader_only,
-            is_size_checked: true,
-            resumes,
-            pack,
-            rejection: writer.as_ref().and_then(|it| {
-                self.producer_records.check_transaction(it, is_transactional, &self.log)
-            }),
+        let is_ignored = !sender.is_transactional && is_planted("producer-id-ignored");
+        let producer = sender.producer.filter(|_| !is_ignored);
+        Ok(producer.map(|(producer, sequence)| writer_of(producer, sequence, &self.log)))
+    }
+
+    /// Adds Kafka's rules to the result of the search for a batch's original. The retry of a stored
+    /// batch succeeds even if its transaction has ended.
+    pub(super) fn check_producer(
+        &self,
+        sender: &KafkaSender,
+        writer: Option<&WriterSequence>,
+        original: Result<Option<Offset>, Refused>,
+    ) -> Result<Option<Offset>, Refused> {
+        let original = match original {
+            Ok(Some(last)) => return Ok(Some(last)),
+            Err(Refused::Append(AppendError::UnknownWriter)) if sender.resumes => Ok(None),
+            other => other,
         };
-        let batch = AppendBatch { writer, ..AppendBatch::new(source, messages) };
-        self.append_batch(reply, batch, options, ctx);
+        let records = &self.producer_records;
+        let rejection =
+            writer.and_then(|it| records.check_transaction(it, sender.is_transactional, &self.log));
+        rejection.map_or(original, Err)
     }
 
     /// Appends a marker unless it is late or a repeat, and responds once the log is committed.

@@ -13,7 +13,7 @@ use crate::broker::context::{Context, Fetch, ReadPurpose};
 use crate::broker::delivery::DELIVERY_BYTES_MAX;
 use crate::broker::event::{RemoteRead, ShardEffect};
 use crate::broker::expansions::{KeptPacks, PageRequest};
-use crate::broker::log::{CacheRead, ExtendedMessage, Isolation, Record, Segment};
+use crate::broker::log::{CacheRead, Isolation, Message, Record, Segment};
 use crate::broker::request::{FetchFrom, FetchOptions, ReplyTo, Response};
 use crate::cluster::remote::RemotePartition;
 use crate::error::{ReadFailure, Refused};
@@ -70,7 +70,7 @@ impl Partition {
                     self.fetch_now(fetch, ctx);
                 }
             }
-            FetchFrom::Id(id) => match self.log.replica.state.dedup.find(id.hash()) {
+            FetchFrom::Id(id) => match self.log.replica.state.find_message(&id) {
                 Some(at) if at >= self.log.replica.state.start => {
                     self.fetch_now(fetch(at, 1, Some(id)), ctx);
                 }
@@ -209,9 +209,8 @@ impl Partition {
         fetch.from =
             if before > 1 && is_planted("last-read-again") { Offset(next.0 - 1) } else { next };
         if let Some(filters) = &fetch.filters {
-            let passes = |it: ExtendedMessage| {
-                filters.iter().any(|one| one.passes_binary(it.key.as_deref(), &it.headers))
-            };
+            let passes =
+                |it: Message| filters.iter().any(|one| one.passes(it.key.as_deref(), &it.headers));
             records.retain(|record| {
                 !filters.is_empty() && record.message().ok().flatten().is_some_and(passes)
             });

@@ -209,7 +209,7 @@ impl Retention {
             self.trimming = self.trimming.max(below);
             self.carried_at = log.replica.last().next();
             log.write_control_records(
-                vec![ControlRecord::TrimCarrying { below, carried, dropped }],
+                vec![ControlRecord::trim_carrying(below, carried, dropped)],
                 ctx,
             );
         }
@@ -477,11 +477,11 @@ fn expired_by_creation(oldest: WallTime, log: &PartitionLog, ctx: &Context<'_>) 
     Some(index.first_candidate(state.start, oldest).unwrap_or(state.end).min(settled))
 }
 
-/// The time from which the dedup window of an idle partition holds only expired ids.
+/// The time from which the dedup window and the lanes of an idle partition hold only expired ids.
 fn window_expiry(log: &PartitionLog, ctx: &Context<'_>) -> Option<WallTime> {
     // A control record of a mirror does not advance the time.
     let can_expire = !log.view.frozen && log.write_mode(ctx) == WriteMode::Writable;
-    let holds_ids = log.replica.state.dedup.len() > 0 && can_expire;
+    let holds_ids = log.replica.state.remembered_ids() > 0 && can_expire;
     holds_ids.then(|| WallTime(log.replica.time().0.saturating_add(WINDOW_MILLIS_MAX + 1)))
 }
 

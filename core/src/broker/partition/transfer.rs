@@ -6,8 +6,8 @@
 //!    receiver must serve, be able to commit, have disk space, and see the move in its own view
 //!    (rule V2).
 //! 2. It appends `Ceded`, and from then on refuses publishes to the range (rule V3).
-//! 3. When that is committed, it sends the range's newest ids and the producers' sequences with
-//!    `Inherit`, so that the receiver recognizes retries (rule V4).
+//! 3. When that is committed, it sends the range's newest ids, the producers' sequences and the
+//!    writers' lanes, so that the receiver recognizes retries (rule V4).
 //! 4. It sends `Acquire`, and the receiver commits `Acquired`.
 //! 5. It reports to control until the metadata routes the range to the receiver (rule V5).
 //!
@@ -43,8 +43,8 @@ use crate::broker::context::Context;
 use crate::broker::delivery::Deliveries;
 use crate::broker::event::ShardEffect;
 use crate::broker::log::{
-    BarrierList, Cession, ControlRecord, Envelope, INHERITANCE_IDS_MAX, INHERITANCE_PRODUCERS_MAX,
-    Inheritance, MovedId, MovedSequence, Original, RangeRecord, WINDOW_IDS_MAX,
+    BarrierList, Cession, ControlRecord, INHERITANCE_IDS_MAX, INHERITANCE_PRODUCERS_MAX,
+    Inheritance, Message, MovedId, MovedLane, MovedSequence, Original, RangeRecord, WINDOW_IDS_MAX,
 };
 use crate::broker::request::{ReplyTo, Response};
 use crate::cluster::event::Report;
@@ -227,7 +227,7 @@ impl Transfers {
             // The partition starts from its whole state when it begins to serve.
             _ if !log.replica.serving() => {}
             RangeRecord::Ceded(_) => self.advance(log, ctx),
-            RangeRecord::Inherited(_) => {}
+            RangeRecord::Inherited(_) | RangeRecord::InheritedLanes(_) => {}
             RangeRecord::Copied(_) => {
                 for id in log.replica.state.cursors.keys().cloned().collect::<Vec<_>>() {
                     barriers.reset(&id, log, deliveries, ctx);
@@ -398,6 +398,10 @@ impl Partition {
                 .transfers
                 .check_receiver(&transfer, &self.log, ctx)
                 .and_then(|()| inherited_record(inheritance, &self.log)),
+            RangeCommand::InheritLanes(transfer, lanes) => self
+                .transfers
+                .check_receiver(&transfer, &self.log, ctx)
+                .and_then(|()| inherited_lanes_record(lanes)),
             RangeCommand::Acquire(transfer, cession) => {
                 self.transfers.check_receiver(&transfer, &self.log, ctx).map(|()| {
                     (!self.log.replica.state.ranges.has_acquired(&cession)).then(|| {
@@ -430,8 +434,7 @@ impl PartitionLog {
 /// Checks that a message belongs in this partition now. The entry shard retries it otherwise.
 pub(super) fn check_slot(
     filter: &SlotFilter,
-    key: Option<&[u8]>,
-    slot: u64,
+    message: &Message,
     view: &View,
     log: &PartitionLog,
 ) -> Result<(), Refused> {
@@ -439,34 +442,35 @@ pub(super) fn check_slot(
         // The uncommitted end of the log may hold `Ceded`, or inherited ids.
         return Err(if log.view.frozen { Refused::Frozen } else { Refused::NotReady });
     }
+    let key = message.key.as_deref();
+    let slot = message.slot();
     let is_routed_here = view.partition_for(&log.view.topic, key, || slot) == Some(log.view.id);
     let is_ceded = filter.ceded.as_ref().is_some_and(|keys| keys.contains(key, slot));
     if is_routed_here && !is_ceded { Ok(()) } else { Err(Refused::NotReady) }
 }
 
-/// Looks for a copy of a message that was stored before its range moved here (rule V4).
+/// Looks for a copy of a message that was stored before its range moved here (rule V4). The message
+/// must not be in this log.
 ///
 /// # Errors
 ///
 /// [`Refused::NumberPassed`] if the producer had a higher sequence number there.
 pub(super) fn find_moved(
     id: IdHash,
-    envelope: &Envelope,
+    message: &Message,
     log: &PartitionLog,
 ) -> Result<Option<Original>, Refused> {
     let state = &log.replica.state;
-    if state.ranges.is_empty() || state.dedup.find(id).is_some() {
+    if state.ranges.is_empty() {
         return Ok(None);
     }
     if let Some(original) = state.dedup.find_inherited(id) {
         return Ok(Some(original));
     }
-    let Some(sequence) = &envelope.sequence else { return Ok(None) };
+    let Some(sequence) = &message.sequence else { return Ok(None) };
     let number = sequence.number;
     let latest = state.ranges.producer(&sequence.producer);
     match latest {
-        // A retry of a message that is still uncommitted here is a duplicate of that one.
-        Some(_) if log.replica.remembers(id) => Ok(None),
         Some(latest) if latest.number == number => Ok(Some(latest.original)),
         Some(MovedSequence { number: newest, .. }) if newest > number => {
             Err(Refused::NumberPassed { number, newest })
@@ -486,6 +490,29 @@ fn inherited_record(
     let dedup = &log.replica.state.dedup;
     inheritance.ids.retain(|moved| !dedup.contains(moved.id));
     Ok((inheritance != Inheritance::default()).then_some(RangeRecord::Inherited(inheritance)))
+}
+
+fn inherited_lanes_record(lanes: Vec<MovedLane>) -> Result<Option<RangeRecord>, Refused> {
+    if lanes.iter().map(MovedLane::weight).sum::<usize>() > INHERITANCE_IDS_MAX.normal() {
+        return Err(Refused::TooLargeToForward);
+    }
+    Ok(Some(RangeRecord::InheritedLanes(lanes)))
+}
+
+/// Builds the commands that pass on the writers' lanes. A lane is never divided.
+fn lane_commands(transfer: &Transfer, log: &PartitionLog) -> impl Iterator<Item = RangeCommand> {
+    let lanes = log.replica.state.lanes.moved(log.view.number as u16);
+    let mut lanes = lanes.filter(|_| !is_planted("moved-lanes-forgotten")).peekable();
+    std::iter::from_fn(move || {
+        let mut part = vec![lanes.next()?];
+        let mut weight = part[0].weight();
+        while let Some(lane) = lanes.next_if(|it| weight + it.weight() <= INHERITANCE_IDS_MAX.get())
+        {
+            weight += lane.weight();
+            part.push(lane);
+        }
+        Some(RangeCommand::InheritLanes(transfer.clone(), part))
+    })
 }
 
 /// Builds the commands that follow a committed `Ceded`.
@@ -528,7 +555,8 @@ fn commands_after(
         let part = Inheritance { ids, producers: producers.next().unwrap_or_default().to_vec() };
         (part != Inheritance::default()).then(|| RangeCommand::Inherit(transfer.clone(), part))
     });
-    parts.chain([RangeCommand::Acquire(transfer.clone(), cession)]).collect()
+    let acquire = RangeCommand::Acquire(transfer.clone(), cession);
+    parts.chain(lane_commands(transfer, log)).chain([acquire]).collect()
 }
 
 fn range_response(response: RangeResponse) -> Response {

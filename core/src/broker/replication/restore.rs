@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::{Replication, ReplicationContext};
 use crate::broker::log::{
-    BadCheckpoint, BadEntry, DedupWindow, LocalLogStart, Record, Replica, Segment, State,
+    BadCheckpoint, BadEntry, DedupWindow, Lanes, LocalLogStart, Record, Replica, Segment, State,
     Survivors, TimeIndex, WriteBatch,
 };
 use crate::cluster::metadata::{Partition, View};
@@ -86,6 +86,7 @@ impl State {
         self.addressed.truncate(end);
         // The checkpoint does not contain the dedup window, so it starts empty.
         self.dedup = DedupWindow::after(self.time);
+        self.lanes = Lanes::default();
         self.needs_backfill = false;
     }
 
@@ -268,7 +269,7 @@ impl Replication {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::broker::log::{CarriedMessage, Draft, EPOCHS_MAX, Envelope, Header, Timing};
+    use crate::broker::log::{CarriedMessage, EPOCHS_MAX, Header, Message, Timing};
     use crate::broker::replication::Thresholds;
     use crate::cluster::message::LogEnd;
     use crate::ids::{Boot, ClusterId, DiskId, EntryIndex, Epoch, Offset, PartitionId};
@@ -287,11 +288,9 @@ mod tests {
             is_message: true,
             timing,
         };
-        let id = "id".parse().expect("an id");
-        let envelope =
-            Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
+        let message = Message::published("id".parse().expect("an id"), "x");
         let mut state = State { start: Offset(3), end: Offset(6), ..State::default() };
-        state.carried.insert(CarriedMessage::new(&header, Draft { envelope, payload: "x".into() }));
+        state.carried.insert(CarriedMessage::new(&header, message));
         state.delayed = [(due, carried), (due, Offset(4))].into();
 
         state.inherit(

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::{AckToken, ReplicaFetch, Settlement};
 use crate::broker::command::{APPEND_BATCH_BYTES_MAX, is_one_large_payload};
-use crate::broker::log::{ExtendedMessage, Isolation, PACK_MESSAGES_MAX, PAYLOAD_BYTES_MAX, Pack};
+use crate::broker::log::{Isolation, Message, PACK_MESSAGES_MAX, PAYLOAD_BYTES_MAX, Pack};
 use crate::error::AppendError;
 use crate::ids::{KafkaProducer, NUMBER_MAX, Offset, PartitionId, Source, SubscriptionId};
 use crate::time::WallTime;
@@ -62,7 +62,7 @@ pub struct ProducerBatch {
     /// The producing client.
     pub source: Source,
     /// The messages, which have no ids; at least one.
-    pub messages: Vec<ExtendedMessage>,
+    pub messages: Vec<Message>,
     /// An idempotent producer, and the sequence number of the first message modulo 2³¹.
     pub producer: Option<(KafkaProducer, u32)>,
     /// Whether the batch belongs to the producer's open transaction.
@@ -80,7 +80,7 @@ impl ProducerBatch {
     /// The size of the messages' keys, headers and payloads.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.messages.iter().map(ExtendedMessage::bytes).sum()
+        self.messages.iter().map(Message::bytes).sum()
     }
 
     /// Checks the rules that do not depend on the partition.
@@ -89,9 +89,9 @@ impl ProducerBatch {
     ///
     /// Returns the first rule that the batch breaks.
     pub fn validate(&self) -> Result<(), AppendError> {
-        let is_out_of_range = |one: &ExtendedMessage| one.created > Some(WallTime(NUMBER_MAX));
+        let is_out_of_range = |one: &Message| one.created > Some(WallTime(NUMBER_MAX));
         // Each message may become a dead letter by itself.
-        let fits_alone = |one: &ExtendedMessage| is_one_large_payload(std::slice::from_ref(one), 0);
+        let fits_alone = |one: &Message| is_one_large_payload(std::slice::from_ref(one), 0);
         // A batch is replicated whole (rule A1), so it may be only as large as the largest entry.
         let overhead = self.messages.len().saturating_sub(1) * ENTRY_OVERHEAD_BYTES;
         if self.messages.is_empty() {

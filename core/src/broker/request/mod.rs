@@ -23,13 +23,14 @@ use crate::error::Refused;
 use crate::ids::{MessageId, Offset, PartitionId, RequestId, ShardId, SubscriptionId, TopicName};
 use crate::time::WallTime;
 pub use local::{LocalRequest, LogRead, LogWatch, PRODUCER_BATCH_MESSAGES_MAX, ProducerBatch};
-pub use target::{Routed, entry_partition, entry_shard, peer_entry_shard, slot, target, target_of};
+pub use target::{Routed, entry_partition, entry_shard, peer_entry_shard, target, target_of};
 pub(crate) use token::TokenStamp;
 pub use token::{AckToken, BadToken, ClientToken, Delivered, TokenScope};
 pub use zone::{ReplicaFetch, follower_in_zone};
 
 /// A client request to a shard.
 #[derive(Clone, Debug, Hash)]
+#[expect(clippy::large_enum_variant, reason = "most requests are publishes")]
 pub enum Request {
     /// Publish one message.
     Publish(PublishRequest),

@@ -1,7 +1,7 @@
 //! Maps a request to its partition and to the shard that should receive it.
 
 use super::Request;
-use crate::broker::log::{Envelope, PublishRequest, ordered_slot};
+use crate::broker::log::PublishRequest;
 use crate::cluster::metadata::View;
 use crate::ids::{ChangeIndex, PartitionId, ShardId, TopicName, shard_of};
 
@@ -33,13 +33,11 @@ pub fn peer_entry_shard(view: &View, shards: u16, request: &Request) -> ShardId 
 /// so it never changes (rule V6).
 #[must_use]
 pub fn entry_partition(view: &View, message: &PublishRequest) -> Option<PartitionId> {
-    let PublishRequest { topic, draft, .. } = message;
-    let is_ordered = draft.envelope.key.is_some() || draft.envelope.sequence.is_some();
-    if !is_ordered || !view.settings.has_moved_ranges(topic) {
+    let PublishRequest { topic, message, .. } = message;
+    if !message.is_ordered() || !view.settings.has_moved_ranges(topic) {
         return None;
     }
-    let key = draft.envelope.key.as_deref().map(str::as_bytes);
-    view.origin_partition(topic, key, || slot(&draft.envelope))
+    view.origin_partition(topic, message.key.as_deref(), || message.slot())
 }
 
 /// Returns the partition whose shard should receive a request; `None` if any shard will do.
@@ -108,24 +106,14 @@ impl Routed {
 /// Returns the partition of a message, if its topic exists.
 #[must_use]
 pub fn target_of(view: &View, submission: &PublishRequest) -> Option<PartitionId> {
-    let PublishRequest { topic, draft, .. } = submission;
-    let key = draft.envelope.key.as_ref().map(|key| key.as_bytes());
-    view.partition_for(topic, key, || slot(&draft.envelope))
-}
-
-/// Returns the position of a message in the key-hash space. It hashes the key, or else the
-/// producer, so that a producer's sequence stays in one partition, or else the message id.
-#[must_use]
-pub fn slot(envelope: &Envelope) -> u64 {
-    ordered_slot(envelope).unwrap_or_else(|| envelope.id.hash().slot())
+    let PublishRequest { topic, message, .. } = submission;
+    view.partition_for(topic, message.key.as_deref(), || message.slot())
 }
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
-    use crate::broker::log::{Draft, PublishOptions};
+    use crate::broker::log::{Message, PublishOptions};
     use crate::cluster::metadata::{Change, single_node_view};
     use crate::cluster::topic::TopicConfig;
     use crate::ids::Source;
@@ -142,11 +130,9 @@ mod tests {
 
     fn submission((number, topic): (usize, &str)) -> PublishRequest {
         let id = number.to_string().parse().expect("a valid id");
-        let envelope =
-            Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
-        let draft = Draft { envelope, payload: Bytes::new() };
+        let message = Message::published(id, "");
         let topic = topic.parse().expect("a valid name");
-        PublishRequest { source: Source(1), topic, draft, options: PublishOptions::default() }
+        PublishRequest { source: Source(1), topic, message, options: PublishOptions::default() }
     }
 
     #[test]

@@ -273,8 +273,8 @@ impl Forwarder {
 pub(super) fn bytes_of(request: &Request) -> (usize, usize) {
     let of = |items: &[PublishRequest]| {
         items.iter().fold((0, 0), |(all, envelopes), item| {
-            let bytes = item.draft.estimated_size();
-            (all + bytes, envelopes + bytes - item.draft.payload.len())
+            let bytes = item.message.estimated_size();
+            (all + bytes, envelopes + bytes - item.message.payload_bytes().len())
         })
     };
     match request {

@@ -6,6 +6,7 @@
 pub(super) mod attempts;
 pub(super) mod breaker;
 pub(super) mod forwarder;
+pub mod merge;
 pub(super) mod request_class;
 pub(super) mod sequencer;
 pub(super) mod topic_wait;
@@ -16,7 +17,6 @@ use std::time::Duration;
 
 pub use super::request::Routed;
 pub use forwarder::{READ_WAIT, ROUTE_WAIT};
-pub use sequencer::is_ordered;
 
 /// The time that a message waits for its topic to be created; up to twice as long when many topics
 /// are being created.

@@ -87,7 +87,7 @@ impl Sequencer {
             messages.iter().flat_map(|one| order_keys(&one.submission)).collect();
         let mut blockers: BTreeSet<RequestId> =
             keys.iter().filter_map(|key| self.newest.get(key).copied()).collect();
-        let bytes: usize = messages.iter().map(|one| one.submission.draft.estimated_size()).sum();
+        let bytes: usize = messages.iter().map(|one| one.submission.message.estimated_size()).sum();
         let is_full = self.queued + messages.len() > QUEUED_MAX.get()
             || self.queued_bytes + bytes > QUEUED_BYTES_MAX;
         if !blockers.is_empty() && self.queued > 0 && is_full {
@@ -173,17 +173,10 @@ impl Sequencer {
     }
 }
 
-/// Whether a message has a key or a producer, and so must keep its order.
-#[must_use]
-pub fn is_ordered(submission: &PublishRequest) -> bool {
-    let envelope = &submission.draft.envelope;
-    envelope.key.is_some() || envelope.sequence.is_some()
-}
-
 fn order_keys(submission: &PublishRequest) -> impl Iterator<Item = OrderKey> {
-    let PublishRequest { source, topic, draft, .. } = submission;
-    let key = draft.envelope.key.as_deref();
-    let producer = draft.envelope.sequence.as_ref().map(|sequence| sequence.producer.as_str());
+    let PublishRequest { source, topic, message, .. } = submission;
+    let key = message.key.as_deref();
+    let producer = message.sequence.as_ref().map(|sequence| sequence.producer.as_str().as_bytes());
     [key, producer].into_iter().enumerate().filter_map(move |(kind, name)| {
         let mut hash = Digest::default();
         (source, topic, kind, name?).hash(&mut hash);

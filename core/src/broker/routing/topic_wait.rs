@@ -68,7 +68,7 @@ impl TopicWaiters {
         submission: PublishRequest,
         deadline: Time,
     ) -> Result<(), Refused> {
-        let bytes = submission.draft.payload.len();
+        let bytes = submission.message.payload_bytes().len();
         if AWAITING_TOPIC_MAX.is_reached(self.len())
             || self.bytes + bytes > AWAITING_TOPIC_BYTES_MAX
         {
@@ -113,7 +113,7 @@ impl TopicWaiters {
         let removed =
             self.by_arrival.remove(&number).expect("the indexes refer only to waiting messages");
         self.deadlines.remove(&(removed.deadline, number));
-        self.bytes -= removed.submission.draft.payload.len();
+        self.bytes -= removed.submission.message.payload_bytes().len();
         removed
     }
 

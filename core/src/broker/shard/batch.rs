@@ -6,9 +6,11 @@ use super::peer_request::Location;
 use super::ranges::PublishRoute;
 use super::sibling::{SIBLINGS_OVERLOADED, SiblingPurpose};
 use super::{Completion, InputContext, Shard, check_limit};
+use crate::broker::append::Append;
 use crate::broker::log::PublishRequest;
 use crate::broker::request::{ReplyTo, Request, Response, Routed, target_of};
 use crate::broker::routing::forwarder::{ForwardPurpose, ForwardTarget, RetryState};
+use crate::broker::routing::merge::MergeLimits;
 use crate::broker::routing::{BATCH_ITEMS_MAX, BATCHES_MAX, ROUTE_WAIT};
 use crate::error::Refused;
 use crate::ids::{DiskId, Epoch, PartitionId, RequestId, ShardId};
@@ -50,6 +52,18 @@ struct BatchPart {
 }
 
 impl Shard {
+    /// Returns the extent to which the driver may merge single publishes into batches. Half of the
+    /// slots for batches stay with the clients' own.
+    #[must_use]
+    pub fn merge_limits(&self) -> MergeLimits {
+        let is_open = self.admission.is_open(self.resources.budget.in_flight);
+        MergeLimits {
+            batches: (BATCHES_MAX.get() / 2).saturating_sub(self.batches.admitted),
+            queue_bytes: self.resources.options.waiting_bytes,
+            admitting: is_open.then_some(self.placement.node.0),
+        }
+    }
+
     /// Publishes messages concurrently. Those of one partition keep their order and share a write.
     pub(super) fn publish_batch(
         &mut self,
@@ -78,7 +92,8 @@ impl Shard {
         self.route_batch(batch, items, routed, retry, ctx);
     }
 
-    /// Routes messages of a batch to the leaders of their partitions.
+    /// Routes messages of a batch to the leaders of their partitions. Those of one partition must
+    /// be in batch order.
     pub(super) fn route_batch(
         &mut self,
         batch: RequestId,
@@ -87,7 +102,8 @@ impl Shard {
         retry: RetryState,
         ctx: &mut InputContext<'_>,
     ) {
-        let mut local: Vec<(PartitionId, u32, PublishRequest)> = Vec::with_capacity(items.len());
+        let mut local: BTreeMap<PartitionId, Vec<Append>> = BTreeMap::new();
+        let count = items.len();
         let mut siblings: BTreeMap<ShardId, BatchPart> = BTreeMap::new();
         let mut nodes: BTreeMap<DiskId, BatchPart> = BTreeMap::new();
         let mut retried = BatchPart::default();
@@ -107,7 +123,13 @@ impl Shard {
                 continue;
             };
             match location {
-                Location::Local => local.push((partition, position, message)),
+                Location::Local => {
+                    // Most batches go to one partition.
+                    let capacity = if local.is_empty() { count } else { 0 };
+                    let appends =
+                        local.entry(partition).or_insert_with(|| Vec::with_capacity(capacity));
+                    appends.push(Append::of_publish(reply, message));
+                }
                 Location::Sibling(shard) => {
                     siblings.entry(*shard).or_default().push(position, message);
                 }
@@ -121,7 +143,9 @@ impl Shard {
                 }
             }
         }
-        self.admit_batch(batch, local, ctx);
+        for (partition, appends) in local {
+            self.admit(partition, appends, ctx);
+        }
         if !retried.messages.is_empty() {
             let purpose = ForwardPurpose::Items(batch, retried.positions);
             let request = Request::PublishBatch(retried.messages, Routed::default());
@@ -138,24 +162,6 @@ impl Shard {
         }
         let completion = self.batches.take_completed(batch);
         self.complete(completion, ctx);
-    }
-
-    /// Admits the messages of each local partition together, in batch order.
-    fn admit_batch(
-        &mut self,
-        batch: RequestId,
-        mut items: Vec<(PartitionId, u32, PublishRequest)>,
-        ctx: &mut InputContext<'_>,
-    ) {
-        items.sort_by_key(|&(partition, position, _)| (partition, position));
-        let mut items = items.into_iter().peekable();
-        while let Some((partition, position, message)) = items.next() {
-            let mut messages = vec![(ReplyTo::BatchItem(batch, position), message)];
-            while let Some((_, position, message)) = items.next_if(|item| item.0 == partition) {
-                messages.push((ReplyTo::BatchItem(batch, position), message));
-            }
-            self.admit(partition, messages, ctx);
-        }
     }
 
     fn forward_batch_part(

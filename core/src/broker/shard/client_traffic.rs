@@ -52,7 +52,7 @@ impl ClientMeter {
             return;
         };
         for message in messages {
-            self.count(message.draft.payload.len(), || target_of(view, message));
+            self.count(message.message.payload_bytes().len(), || target_of(view, message));
         }
     }
 

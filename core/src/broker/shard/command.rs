@@ -23,7 +23,7 @@ impl Shard {
                     partition.compact(reply, command, ctx)
                 });
             }
-            Command::Append(batch) => self.admit_append(id, reply, batch, ctx),
+            Command::Append(batch) => self.admit_batch(id, reply, batch, ctx),
 
             Command::Cursor(command) => {
                 self.with_partition(id, ctx, |partition, ctx| {

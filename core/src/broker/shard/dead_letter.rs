@@ -4,13 +4,13 @@ use super::{InputContext, Shard};
 use crate::broker::command::{AppendBatch, Command, PartitionCommand};
 use crate::broker::dead_letter_gate::{Allowances, UsageByTopic};
 use crate::broker::event::ShardEffect;
-use crate::broker::log::{ExtendedMessage, PublishRequest};
+use crate::broker::log::{AppendOptions, PublishRequest};
 use crate::broker::partition::DEAD_LETTERS_MAX;
-use crate::broker::request::{ReplyTo, Request, Response};
+use crate::broker::request::{ReplyTo, Request, Response, target_of};
 use crate::broker::status::QueueCounters;
 use crate::cluster::event::Report;
 use crate::error::Refused;
-use crate::ids::{IdHash, RequestId};
+use crate::ids::RequestId;
 
 impl Shard {
     /// Replaces the numbers of dead letters that quotas allow, and returns the usage since the
@@ -33,38 +33,34 @@ impl Shard {
     }
 
     pub(super) fn publish_dead_letters(&mut self, ctx: &mut InputContext<'_>) {
-        while let Some((id, message)) =
+        while let Some((id, request)) =
             self.resources.dead_letters.start_next(|| self.request_ids.allocate())
         {
             let reply = ReplyTo::DeadLetter(id);
-            let request = message.request;
-            match message.extended {
-                None => self.publish(reply, request, ctx),
-                Some(message) => self.append_dead_letter(reply, request, message, ctx),
+            if request.message.is_published {
+                self.publish(reply, request, ctx);
+            } else {
+                self.append_dead_letter(reply, request, ctx);
             }
         }
     }
 
-    /// Appends an extended dead letter to the partition that `route` selects (rule A7). If the
+    /// Sends a dead letter that no publish can carry between nodes as an append (rule A7). If the
     /// topic is missing, requests its creation and fails, so that the source partition retries.
     fn append_dead_letter(
         &mut self,
         reply: ReplyTo,
         route: PublishRequest,
-        message: ExtendedMessage,
         ctx: &mut InputContext<'_>,
     ) {
-        let key = message.key.as_deref();
-        let slot = || key.map_or_else(|| route.draft.envelope.id.hash(), IdHash::of).slot();
-        let target = self
-            .view
-            .partition_for(&route.topic, key, slot)
-            .and_then(|id| self.view.partitions.get(&id));
+        let target = target_of(&self.view, &route).and_then(|id| self.view.partitions.get(&id));
         let Some(partition) = target.map(|partition| partition.number) else {
             ctx.effects.push(ShardEffect::Report(Report::InternalTopicWanted(route.topic)));
             return self.reject(reply, Refused::NotReady, ctx);
         };
-        let command = Command::Append(AppendBatch::new(route.source.client(), vec![message]));
+        let options = AppendOptions { priority: route.options.priority, ..Default::default() };
+        let batch = AppendBatch::new(route.source.client(), vec![route.message]);
+        let command = Command::Append(AppendBatch { options: vec![options], ..batch });
         let command = PartitionCommand { topic: route.topic, partition, of: None, command };
         self.serve(reply, Request::Command(command.into()), ctx);
     }

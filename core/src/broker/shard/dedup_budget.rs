@@ -3,7 +3,7 @@
 //! When the windows together exceed the budget, the shard divides three quarters of it equally
 //! among them. Only a window that is above its share loses ids, oldest first, so one busy topic
 //! does not shorten the windows of the others. The newest ids always stay, because a node may still
-//! retry their publishes.
+//! retry their publishes. The lanes of writers count towards their partition's window.
 //!
 //! The leader evicts ids by appending a record, so that the answer to a retry does not depend on
 //! which replica leads. A shard therefore cannot shorten the window of a partition that it follows,
@@ -108,6 +108,6 @@ impl Shard {
 
 impl Partitions {
     fn window_sizes(&self) -> impl Iterator<Item = (usize, PartitionId)> {
-        self.iter().map(|(id, partition)| (partition.log.replica.state.dedup.len(), id))
+        self.iter().map(|(id, partition)| (partition.log.replica.state.remembered_ids(), id))
     }
 }

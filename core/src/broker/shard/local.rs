@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::partitions::Partitions;
 use super::pull::check_consumer;
 use super::{InputContext, Shard, check_limit};
-use crate::broker::admission::QueuedMessages;
+use crate::broker::append::Append;
 use crate::broker::command::CommandResponse;
 use crate::broker::context::{Context, PullRound};
 use crate::broker::delivery::{ConsumerId, PullOrigin};
@@ -220,7 +220,7 @@ impl Shard {
             }
         };
         match checked {
-            Ok(()) => self.admit_messages(id, QueuedMessages::Produced(reply, batch), ctx),
+            Ok(()) => self.admit(id, vec![Append::of_producer(reply, *batch)], ctx),
             Err(refused) => self.reject(reply, refused, ctx),
         }
     }

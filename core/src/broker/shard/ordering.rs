@@ -11,7 +11,7 @@ use super::{InputContext, Shard};
 use crate::broker::log::PublishRequest;
 use crate::broker::request::{ReplyTo, Response, Routed, target_of};
 use crate::broker::routing::sequencer::{QUEUE_FULL, QueuedMessage};
-use crate::broker::routing::{ROUTE_WAIT, TOPIC_WAIT, is_ordered};
+use crate::broker::routing::{ROUTE_WAIT, TOPIC_WAIT};
 use crate::cluster::metadata::View;
 use crate::error::Refused;
 use crate::ids::{DiskId, PartitionId, RequestId};
@@ -55,8 +55,8 @@ impl Shard {
                 routed.of(&self.view, position).or_else(|| target_of(&self.view, &message));
             let (part, needs_sequencing) =
                 parts.entry(leader_of(partition, &self.view)).or_default();
-            *needs_sequencing =
-                *needs_sequencing || is_ordered(&message) && self.may_retry(partition, &message);
+            *needs_sequencing = *needs_sequencing
+                || message.message.is_ordered() && self.may_retry(partition, &message);
             part.push((position, message));
         }
         let mut direct = Vec::new();
@@ -141,5 +141,5 @@ fn leader_of(partition: Option<PartitionId>, view: &View) -> Option<DiskId> {
 }
 
 fn needs_order(message: &PublishRequest) -> bool {
-    is_ordered(message) && !is_planted("retries-reordered")
+    message.message.is_ordered() && !is_planted("retries-reordered")
 }

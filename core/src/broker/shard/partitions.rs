@@ -98,7 +98,7 @@ impl Partitions {
                 replica.reject_rebuilt_state();
             }
             self.opened_count += 1;
-            self.window_ids += replica.state.dedup.len();
+            self.window_ids += replica.state.remembered_ids();
             let first_write = self.opened_count.wrapping_mul(WRITES_PER_PARTITION);
             let replication = Replication::new(node, &replica, accepted, thresholds, first_write);
             Box::new(Partition::new(metadata.clone(), replica, replication))
@@ -133,9 +133,9 @@ impl Partitions {
         ctx.meter(|meter| meter.on_changed(id));
         let log_version = partition.log.log_version();
         let before = partition.log.replica.bytes_since_checkpoint();
-        let ids = partition.log.replica.state.dedup.len();
+        let ids = partition.log.replica.state.remembered_ids();
         let result = work(partition, ctx);
-        self.window_ids += partition.log.replica.state.dedup.len().saturating_sub(ids);
+        self.window_ids += partition.log.replica.state.remembered_ids().saturating_sub(ids);
         self.replay_bytes += partition.log.replica.bytes_since_checkpoint().saturating_sub(before);
         if partition.log.log_version() != log_version {
             ctx.resources.read_ahead.drop_outdated(partition.log.log_version());

@@ -5,15 +5,17 @@
 //! and otherwise queues the message until writes complete. A queued message is not in the log, so
 //! it can be rejected safely when the queue is full or it has waited too long.
 
+use std::collections::BTreeMap;
+
 use super::peer_request::Location;
 use super::ranges::PublishRoute;
 use super::sibling::SiblingPurpose;
 use super::{InputContext, Shard};
-use crate::broker::admission::{QueuedMessages, QueuedPublishes};
+use crate::broker::admission::QueuedAppends;
+use crate::broker::append::Append;
 use crate::broker::command::AppendBatch;
 use crate::broker::context::Context;
 use crate::broker::log::PublishRequest;
-use crate::broker::partition::BatchOptions;
 use crate::broker::request::{ReplyTo, Request, target_of};
 use crate::broker::routing::ROUTE_WAIT;
 use crate::broker::routing::forwarder::{ForwardPurpose, RetryState};
@@ -42,7 +44,7 @@ impl Shard {
             return self.serve_with_retries(purpose, request, retry, ctx);
         };
         match location {
-            Location::Local => self.admit(id, vec![(reply, message)], ctx),
+            Location::Local => self.admit(id, vec![Append::of_publish(reply, message)], ctx),
             Location::Sibling(shard) => {
                 let purpose = SiblingPurpose::Whole(reply);
                 self.forward_to_sibling(shard, purpose, Request::Publish(message), ctx);
@@ -54,18 +56,8 @@ impl Shard {
         }
     }
 
-    /// Appends one request's messages to a local partition, or adds them to the admission queue.
-    pub(super) fn admit(
-        &mut self,
-        partition: PartitionId,
-        messages: Vec<(ReplyTo, PublishRequest)>,
-        ctx: &mut InputContext<'_>,
-    ) {
-        self.admit_messages(partition, QueuedMessages::Separate(messages), ctx);
-    }
-
-    /// Like `admit`, for an atomic batch.
-    pub(super) fn admit_append(
+    /// Like `admit`, for an atomic batch that has yet to be validated.
+    pub(super) fn admit_batch(
         &mut self,
         partition: PartitionId,
         reply: ReplyTo,
@@ -73,32 +65,41 @@ impl Shard {
         ctx: &mut InputContext<'_>,
     ) {
         match batch.validate() {
-            Ok(()) => {
-                self.admit_messages(partition, QueuedMessages::Atomic(reply, batch.into()), ctx)
-            }
+            Ok(()) => self.admit(partition, vec![Append::of_batch(reply, batch)], ctx),
             Err(error) => self.reject(reply, Refused::Append(error), ctx),
         }
     }
 
-    /// Appends or queues messages. The node's own messages bypass the queue, and a full disk
-    /// rejects messages immediately.
-    pub(super) fn admit_messages(
+    /// Passes appends to a local partition, or adds them to the admission queue. A full disk
+    /// rejects them immediately.
+    pub(super) fn admit(
         &mut self,
         partition: PartitionId,
-        messages: QueuedMessages,
+        appends: Vec<Append>,
         ctx: &mut InputContext<'_>,
     ) {
         if self.admission.is_open(self.resources.budget.in_flight)
             || self.resources.disk == DiskSpace::Full
-            || messages.source() == Source::NODE
             || !self.partitions.contains(partition)
         {
-            return self.append(partition, messages, ctx);
+            return self.append(partition, appends, ctx);
         }
-        self.resources.counters.queued += messages.count();
-        let queued = QueuedPublishes { partition, messages };
-        if let Err((queued, error)) = self.admission.enqueue(queued, ctx.now) {
-            shed(queued, &error, &mut self.resources.context(ctx.now, ctx.effects));
+
+        // The queue is fair to clients, and the single publishes of several may have been merged.
+        let mut by_client: BTreeMap<Source, Vec<Append>> = BTreeMap::new();
+        for append in appends {
+            by_client.entry(append.source).or_default().push(append);
+        }
+        for (source, appends) in by_client {
+            if source == Source::NODE {
+                self.append(partition, appends, ctx);
+                continue;
+            }
+            let queued = QueuedAppends { partition, appends };
+            self.resources.counters.queued += queued.count();
+            if let Err((queued, error)) = self.admission.enqueue(queued, ctx.now) {
+                shed(queued, &error, &mut self.resources.context(ctx.now, ctx.effects));
+            }
         }
     }
 
@@ -106,10 +107,10 @@ impl Shard {
     pub(super) fn drain_admission(&mut self, ctx: &mut InputContext<'_>) {
         let budget = &self.resources.budget;
         self.admission.observe(ctx.now, budget.submitted, budget.in_flight);
-        while let Some(QueuedPublishes { partition, messages }) =
+        while let Some(QueuedAppends { partition, appends }) =
             self.admission.next(self.resources.budget.in_flight)
         {
-            self.append(partition, messages, ctx);
+            self.append(partition, appends, ctx);
         }
     }
 
@@ -127,27 +128,21 @@ impl Shard {
         }
     }
 
-    fn append(&mut self, id: PartitionId, messages: QueuedMessages, ctx: &mut InputContext<'_>) {
+    fn append(&mut self, id: PartitionId, appends: Vec<Append>, ctx: &mut InputContext<'_>) {
         if self.partitions.contains(id) {
-            self.with_partition(id, ctx, |partition, ctx| match messages {
-                QueuedMessages::Separate(messages) => partition.publish(messages, ctx),
-                QueuedMessages::Atomic(reply, batch) => {
-                    partition.append_batch(reply, *batch, BatchOptions::default(), ctx)
-                }
-                QueuedMessages::Produced(reply, batch) => partition.produce(reply, *batch, ctx),
-            });
+            self.with_partition(id, ctx, |partition, ctx| partition.append(appends, ctx));
         } else {
-            for reply in messages.replies() {
-                self.reject(reply, Refused::NotReady, ctx);
+            for append in appends {
+                self.reject(append.reply, Refused::NotReady, ctx);
             }
         }
     }
 }
 
-/// Rejects publishes that the admission queue does not keep.
-fn shed(queued: QueuedPublishes, error: &Refused, ctx: &mut Context<'_>) {
-    ctx.counters().shed += queued.messages.count();
-    for reply in queued.messages.replies() {
-        ctx.refuse(reply, error.clone());
+/// Rejects appends that the admission queue does not keep.
+fn shed(queued: QueuedAppends, error: &Refused, ctx: &mut Context<'_>) {
+    ctx.counters().shed += queued.count();
+    for append in queued.appends {
+        ctx.refuse(append.reply, error.clone());
     }
 }

@@ -97,6 +97,15 @@ impl View {
         table.ranges().filter(|(_, owner)| *owner == number).map(|(range, _)| range).collect()
     }
 
+    /// Returns the first slot and the partition number of each key range of a topic, in slot order.
+    /// A topic with modulo routing has none.
+    #[must_use]
+    pub fn range_starts(&self, topic: &TopicName) -> Vec<(u64, u32)> {
+        let Some(table) = self.slot_owners(topic) else { return Vec::new() };
+        let ranges = table.ranges().filter(|(range, _)| !range.is_empty());
+        ranges.map(|(range, owner)| (*range.start(), owner)).collect()
+    }
+
     /// Returns the current owners of a topic's slots; `None` if it has no key ranges.
     fn slot_owners(&self, topic: &TopicName) -> Option<RangeTable> {
         let mut table = self.settings.range_table(self.topics.get(topic)?);

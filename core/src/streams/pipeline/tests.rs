@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
-use crate::broker::log::ExtendedMessage;
+use crate::broker::log::Message;
 use crate::cluster::metadata::View;
 use crate::ids::Offset;
 use crate::level::SAFE_DEFAULTS_LEVEL;
@@ -76,7 +76,7 @@ impl Task {
 fn message(is_left: bool, key: u8, row: Row) -> InputMessage {
     let payload = row.map(|(k, v)| Bytes::from(serde_json::json!({"k": k, "v": v}).to_string()));
     let key = Some(Bytes::from(key.to_string()));
-    let message = ExtendedMessage { key, payload, ..ExtendedMessage::default() };
+    let message = Message { key, payload, ..Message::default() };
     let topic = source(is_left).topic;
     InputMessage { topic, partition: 0, offset: Offset(0), stored: WallTime(0), message }
 }

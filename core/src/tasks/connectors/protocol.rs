@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::broker::log::ExtendedMessage;
+use crate::broker::log::Message;
 use crate::broker::request::Request;
 use crate::cluster::metadata::View;
 use crate::cluster::topic::TopicConfig;
@@ -74,7 +74,7 @@ pub struct OutboxMessage {
     /// The topic, which must exist.
     pub topic: TopicName,
     /// The message. Its id and creation time are dropped, because a partition can reject them.
-    pub message: ExtendedMessage,
+    pub message: Message,
 }
 
 /// The committed state of a connector.

@@ -14,7 +14,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
 use super::protocol::{COMMIT_BYTES_MAX, COMMIT_MESSAGES_MAX};
-use crate::broker::log::ExtendedMessage;
+use crate::broker::log::Message;
 use crate::cluster::topic::TopicConfig;
 use crate::ids::Offset;
 use crate::small_limits::Limit;
@@ -86,7 +86,7 @@ impl SweepScope {
 
     /// Returns whether the source published a message for the table. `None` means unknown,
     /// because earlier releases did not name the source.
-    fn is_own(&self, message: &ExtendedMessage) -> Option<bool> {
+    fn is_own(&self, message: &Message) -> Option<bool> {
         let (name, table) = &self.table;
         if header(message, name) != Some(table.as_bytes()) {
             return Some(false);
@@ -97,7 +97,7 @@ impl SweepScope {
         }
     }
 
-    fn is_in_snapshot(&self, message: &ExtendedMessage) -> bool {
+    fn is_in_snapshot(&self, message: &Message) -> bool {
         let Some((name, value)) = &self.except else { return false };
         header(message, name) == Some(value.as_bytes()) && self.is_own(message) == Some(true)
     }
@@ -149,7 +149,7 @@ impl TopicSweep {
     }
 
     /// Takes a page, with the first offset that its partition has now and the offset to read next.
-    pub fn on_page(&mut self, start: Offset, next: Offset, messages: &[ExtendedMessage]) {
+    pub fn on_page(&mut self, start: Offset, next: Offset, messages: &[Message]) {
         self.is_complete &= self.keeps_rows || start == Offset(0);
         if !self.unchecked.is_empty() {
             let kept = messages.iter().filter(|one| self.scope.is_in_snapshot(one));
@@ -180,7 +180,7 @@ impl TopicSweep {
     }
 
     /// Keeps the keys whose last message is a row to delete.
-    fn collect(&mut self, message: &ExtendedMessage) {
+    fn collect(&mut self, message: &Message) {
         let Some(key) = message.key.as_deref() else { return };
         let is_own = self.scope.is_own(message);
         self.is_complete &= is_own.is_some();
@@ -215,6 +215,6 @@ fn advance(spans: &mut Spans, next: Option<Offset>) -> bool {
     has_ended
 }
 
-fn header<'a>(message: &'a ExtendedMessage, name: &str) -> Option<&'a [u8]> {
+fn header<'a>(message: &'a Message, name: &str) -> Option<&'a [u8]> {
     message.headers.iter().find(|header| header.0 == name)?.1.as_deref()
 }

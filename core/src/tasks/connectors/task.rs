@@ -10,7 +10,7 @@ use super::protocol::{
     ConnectorReply, ConnectorRequest, ConnectorState, FAILURE_BYTES_MAX, OUTBOX_BYTES_MAX,
     OutboxMessage, RejectedCommit,
 };
-use crate::broker::log::ExtendedMessage;
+use crate::broker::log::Message;
 use crate::cluster::metadata::View;
 use crate::error::Refused;
 use crate::ids::{IdHash, PartitionId, TopicName};
@@ -184,7 +184,7 @@ impl ConnectorTask {
             let number =
                 owner.unwrap_or_else(|| partition_number(&topic, &message, next_version, ctx.view));
             let to = TopicPartition { topic, number };
-            let message = ExtendedMessage { id: None, created: None, ..message };
+            let message = Message { id: None, created: None, ..message };
             ctx.emit(&to, &message).expect("a checked commit fits the step");
         }
         Ok(ConnectorReply::Done)
@@ -266,12 +266,7 @@ fn check_commit(commit: &ConnectorCommit, ctx: &TaskContext<'_>) -> Result<(), R
 }
 
 /// Chooses a message's partition. The messages without a key of one commit stay together.
-fn partition_number(
-    topic: &TopicName,
-    message: &ExtendedMessage,
-    version: u64,
-    view: &View,
-) -> u32 {
+fn partition_number(topic: &TopicName, message: &Message, version: u64, view: &View) -> u32 {
     let key = message.key.as_deref();
     let slot = || IdHash::of(key.unwrap_or(&version.to_be_bytes())).slot();
     let id = view.partition_for(topic, key, slot);

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::definition::JobDefinition;
-use crate::broker::log::ExtendedMessage;
+use crate::broker::log::Message;
 use crate::broker::origin_headers::SOURCE_TOPIC;
 use crate::cluster::layout::KeyOwners;
 use crate::cluster::metadata::View;
@@ -43,7 +43,7 @@ pub(super) fn by_destination(
     definition: &JobDefinition,
     routes: Option<&KeyOwners>,
     view: &View,
-) -> Vec<(TopicPartition, Vec<ExtendedMessage>)> {
+) -> Vec<(TopicPartition, Vec<Message>)> {
     let results = output.results.into_iter().map(result_message);
     let bytes_max = payload_bytes_max(view, &definition.errors);
     let copies_rows = definition.copies_rejected_rows() || is_planted("job-errors-show-rows");
@@ -59,8 +59,8 @@ pub(super) fn tombstones(
     definition: &JobDefinition,
     routes: Option<&KeyOwners>,
     view: &View,
-) -> Vec<(TopicPartition, Vec<ExtendedMessage>)> {
-    let tombstone = |key| (ExtendedMessage { key: Some(key), ..Default::default() }, 0);
+) -> Vec<(TopicPartition, Vec<Message>)> {
+    let tombstone = |key| (Message { key: Some(key), ..Default::default() }, 0);
     route_output(keys.into_iter().map(tombstone), definition, routes, view)
 }
 
@@ -72,11 +72,11 @@ pub(super) fn created(row: &ResultRow) -> Option<WallTime> {
 /// Like [`route`], for a job's output topic. With the retain flag, a tombstone also deletes the
 /// retained message of its key.
 fn route_output(
-    messages: impl Iterator<Item = (ExtendedMessage, u32)>,
+    messages: impl Iterator<Item = (Message, u32)>,
     definition: &JobDefinition,
     routes: Option<&KeyOwners>,
     view: &View,
-) -> Vec<(TopicPartition, Vec<ExtendedMessage>)> {
+) -> Vec<(TopicPartition, Vec<Message>)> {
     let is_retained = definition.plan.retains_for_mqtt;
     let flagged = messages.map(|(mut message, input_partition)| {
         if is_retained {
@@ -90,13 +90,13 @@ fn route_output(
 /// Sends each message to the owner of its key in `routes`, or else in the view. Messages without a
 /// key follow the number of their input partition.
 fn route(
-    messages: impl Iterator<Item = (ExtendedMessage, u32)>,
+    messages: impl Iterator<Item = (Message, u32)>,
     topic: &TopicName,
     routes: Option<&KeyOwners>,
     view: &View,
-) -> Vec<(TopicPartition, Vec<ExtendedMessage>)> {
+) -> Vec<(TopicPartition, Vec<Message>)> {
     let count = view.topics.get(topic).map_or(1, |topic| topic.partitions.len() as u32);
-    let mut partitions: BTreeMap<u32, Vec<ExtendedMessage>> = BTreeMap::new();
+    let mut partitions: BTreeMap<u32, Vec<Message>> = BTreeMap::new();
     for (message, input_partition) in messages {
         let owner = message.key.as_deref().and_then(|key| {
             if count <= 1 {
@@ -117,21 +117,20 @@ fn route(
     partitions.into_iter().map(address).collect()
 }
 
-fn result_message(row: ResultRow) -> (ExtendedMessage, u32) {
+fn result_message(row: ResultRow) -> (Message, u32) {
     // A payload in a registered format starts with a zero byte.
     let content_type =
         row.json.as_ref().filter(|it| !it.starts_with(&[0])).map(|_| JSON.to_owned());
     let key = row.message_key();
     let created = created(&row);
     let ResultRow { json: payload, headers, .. } = row;
-    let message =
-        ExtendedMessage { key, content_type, created, payload, headers, ..Default::default() };
+    let message = Message { key, content_type, created, payload, headers, ..Default::default() };
     (message, row.input_partition)
 }
 
 /// Returns the original message with headers that give its position and the reason. One that is too
 /// large, or that may not be copied, keeps only those headers.
-fn error_message(row: Rejected, copies_row: bool, bytes_max: usize) -> (ExtendedMessage, u32) {
+fn error_message(row: Rejected, copies_row: bool, bytes_max: usize) -> (Message, u32) {
     let is_plain = |letter: char| if letter.is_control() { ' ' } else { letter };
     let error = if copies_row { row.error.as_str() } else { WITHHELD_ERROR };
     let error: String = error.chars().map(is_plain).take(ERROR_CHARS_MAX).collect();
@@ -143,15 +142,15 @@ fn error_message(row: Rejected, copies_row: bool, bytes_max: usize) -> (Extended
             headers.push(("sprawl-source-partition", input.partition.to_string()));
             headers.push(("sprawl-source-offset", input.offset.0.to_string()));
             // The id could be in the errors topic already, from another source.
-            (ExtendedMessage { id: None, ..input.message }, input.partition)
+            (Message { id: None, ..input.message }, input.partition)
         }
         None => {
             let content_type = Some(JSON.to_owned());
-            (ExtendedMessage { content_type, payload: row.values, ..Default::default() }, 0)
+            (Message { content_type, payload: row.values, ..Default::default() }, 0)
         }
     };
     if !copies_row || message.bytes() > bytes_max {
-        message = ExtendedMessage { payload: Some(Bytes::new()), ..Default::default() };
+        message = Message { payload: Some(Bytes::new()), ..Default::default() };
         headers.push(("sprawl-payload-omitted", "true".to_owned()));
     }
     message.headers.retain(|(name, _)| headers.iter().all(|(own, _)| own != name));

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::broker::log::ExtendedMessage;
+use crate::broker::log::Message;
 use crate::broker::request::Request;
 use crate::ids::{ChangeIndex, Offset, TopicName};
 use crate::streams::{Counters, Floors, InputMessage};
@@ -195,7 +195,7 @@ impl JobReport {
 impl Sample {
     pub(super) fn to_input(&self, topic: &TopicName) -> InputMessage {
         let Self { key, json, created, stored } = self.clone();
-        let message = ExtendedMessage { key, payload: Some(json), created, ..Default::default() };
+        let message = Message { key, payload: Some(json), created, ..Default::default() };
         InputMessage { topic: topic.clone(), partition: 0, offset: Offset(0), stored, message }
     }
 }

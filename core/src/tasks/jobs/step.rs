@@ -36,7 +36,7 @@ use super::merge::Turns;
 use super::messages::by_destination;
 use super::replacement::{Stage, leftover_key};
 use super::rows::{self, Write};
-use crate::broker::log::{ExtendedMessage, Record};
+use crate::broker::log::{Message, Record};
 use crate::cluster::access::{Action, Allowance, Traffic};
 use crate::ids::TopicName;
 use crate::small_limits::Limit;
@@ -423,7 +423,7 @@ fn traffic_of(step: &BulkStep, ctx: &TaskContext<'_>) -> Vec<(Action, TopicName,
         Some((Action::Consume, name.topic.clone(), Traffic::of(sizes)))
     });
     let writes = step.messages.iter().map(|(name, messages)| {
-        let sizes = messages.iter().map(ExtendedMessage::bytes);
+        let sizes = messages.iter().map(Message::bytes);
         (Action::Publish, name.topic.clone(), Traffic::of(sizes))
     });
     reads.chain(writes).collect()

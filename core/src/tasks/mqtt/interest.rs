@@ -132,7 +132,7 @@ mod tests {
     }
 
     fn passes(interest: &Interest, name: &str) -> bool {
-        interest.filters().iter().any(|filter| filter.passes(Some(name), &[]))
+        interest.filters().iter().any(|filter| filter.passes(Some(name.as_bytes()), &[]))
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::broker::log::{Draft, Envelope, ExtendedMessage, Record};
+use crate::broker::log::{Message, Record};
 use crate::ids::{MessageId, NUMBER_MAX};
 use crate::mqtt_topic::{EXPIRY, MqttTopic, RETAIN, is_well_formed};
 use crate::time::WallTime;
@@ -103,12 +103,12 @@ impl MqttMessage {
     #[must_use]
     pub fn from_record(record: &Record) -> Option<Self> {
         let Ok(Some(message)) = record.message() else { return None };
-        Self::from_extended(message)
+        Self::from_stored(message)
     }
 
     /// Like [`Self::from_record`], for a decoded message.
     #[must_use]
-    pub fn from_extended(stored: ExtendedMessage) -> Option<Self> {
+    pub fn from_stored(stored: Message) -> Option<Self> {
         let topic = std::str::from_utf8(stored.key.as_ref()?).ok()?.parse().ok()?;
         let mut message = Self::new(topic, stored.payload.unwrap_or_default(), Qos::AtLeastOnce);
         message.content_type = stored.content_type.filter(|text| is_mqtt_string(text));
@@ -138,25 +138,19 @@ impl MqttMessage {
 
     /// Converts the message for a publish.
     #[must_use]
-    pub fn to_draft(&self, id: MessageId) -> Draft {
-        let key = Some(self.topic.to_string());
-        let content_type = self.content_type.clone();
-        let envelope = Envelope { id, key, sequence: None, content_type, headers: self.headers() };
-        Draft { envelope, payload: self.payload.clone() }
+    pub fn to_published(&self, id: MessageId) -> Message {
+        Message { id: Some(id), is_published: true, ..self.to_appended() }
     }
 
     /// Converts the message for an append. It has no id.
     #[must_use]
-    pub fn to_extended(&self) -> ExtendedMessage {
-        let headers = self.headers().into_iter().map(|(name, value)| (name, Some(value.into())));
-        ExtendedMessage {
-            id: None,
+    pub fn to_appended(&self) -> Message {
+        Message {
             key: Some(self.topic.to_string().into()),
             content_type: self.content_type.clone(),
-            headers: headers.collect(),
-            created: None,
+            headers: Message::text_headers(self.headers()),
             payload: Some(self.payload.clone()),
-            tombstone_copy: None,
+            ..Message::default()
         }
     }
 

@@ -34,7 +34,7 @@ pub(super) fn stored_bytes(
     let limit = view.partition_number(topic, 0).and_then(|one| one.config.message_bytes_max);
     match limit.is_some_and(|limit| message.payload.len() > limit as usize) {
         true => Err(SessionError::TooLarge),
-        false => Ok(message.to_extended().bytes()),
+        false => Ok(message.to_appended().bytes()),
     }
 }
 
@@ -49,6 +49,6 @@ pub(super) fn publish(
     let id = ctx.view.partition_for(topic, Some(key), || IdHash::of(key).slot());
     let number = id.and_then(|id| ctx.view.partitions.get(&id)).map_or(0, |one| one.number);
     let to = TopicPartition { topic: topic.clone(), number };
-    ctx.emit(&to, &message.to_extended())?;
+    ctx.emit(&to, &message.to_appended())?;
     Ok(to)
 }

@@ -8,7 +8,7 @@ use super::context::TaskState;
 use super::journal::{KEY_BYTES_MAX, LimitExceeded, ROW_BYTES_MAX};
 use super::port::TopicPartition;
 use super::table::{Section, row_bytes};
-use crate::broker::log::ExtendedMessage;
+use crate::broker::log::Message;
 use crate::small_limits::Limit;
 use crate::wire;
 
@@ -23,7 +23,7 @@ pub struct BulkStep {
     /// The rows to write, where `None` deletes one.
     pub rows: Vec<(Bytes, Option<Bytes>)>,
     /// The messages to emit.
-    pub messages: Vec<(TopicPartition, Vec<ExtendedMessage>)>,
+    pub messages: Vec<(TopicPartition, Vec<Message>)>,
     /// The number of messages that the step took from the page of each input. An entry of 0
     /// moves the stored position to a re-created partition, or past trimmed messages.
     pub taken: BTreeMap<TopicPartition, usize>,
@@ -64,10 +64,10 @@ impl BulkStep {
 }
 
 /// Splits messages into runs that each fill one outbox row.
-fn packs(mut messages: &[ExtendedMessage]) -> impl Iterator<Item = &[ExtendedMessage]> {
+fn packs(mut messages: &[Message]) -> impl Iterator<Item = &[Message]> {
     std::iter::from_fn(move || {
         let mut bytes = 0;
-        let has_room = |message: &&ExtendedMessage| {
+        let has_room = |message: &&Message| {
             let had_room = !PACK_BYTES.is_reached(bytes);
             bytes += message.bytes();
             had_room

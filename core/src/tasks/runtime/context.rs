@@ -16,7 +16,7 @@ use super::port::{Outgoing, Purpose, TopicPartition};
 use super::table::{Section, row_bytes};
 use crate::broker::command::TaskReply;
 use crate::broker::event::Freshness;
-use crate::broker::log::ExtendedMessage;
+use crate::broker::log::Message;
 use crate::broker::request::Request;
 use crate::cluster::metadata::View;
 use crate::cluster::subscription::Filter;
@@ -381,11 +381,7 @@ impl TaskContext<'_> {
     /// # Errors
     ///
     /// [`LimitExceeded`] if the message, the step or the table would be too large.
-    pub fn emit(
-        &mut self,
-        to: &TopicPartition,
-        message: &ExtendedMessage,
-    ) -> Result<(), LimitExceeded> {
+    pub fn emit(&mut self, to: &TopicPartition, message: &Message) -> Result<(), LimitExceeded> {
         self.state.outbox.push(to, message, &mut self.state.journal)
     }
 }

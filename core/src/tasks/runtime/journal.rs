@@ -23,7 +23,7 @@ use super::pages::Row;
 use super::port::{Outgoing, Purpose, Retry, TopicPartition};
 use super::table::{SEAL_KEY, Table, row_bytes};
 use crate::broker::command::{AppendBatch, CommandResponse};
-use crate::broker::log::{ExtendedMessage, WriterSequence};
+use crate::broker::log::{Message, WriterSequence};
 use crate::broker::request::{Request, Response};
 use crate::ids::{Epoch, Offset, Source};
 use crate::small_limits::Limit;
@@ -299,10 +299,10 @@ impl Journal {
         let batch = self.sealed.front()?;
         assert!(batch.writes.contains_key(SEAL_KEY), "a batch must not be appended without a seal");
 
-        let message = |(key, change): (&Bytes, &Change)| ExtendedMessage {
+        let message = |(key, change): (&Bytes, &Change)| Message {
             key: Some(key.clone()),
             payload: change.new.clone(),
-            ..ExtendedMessage::default()
+            ..Message::default()
         };
         let messages = batch.writes.iter().map(message).collect();
 

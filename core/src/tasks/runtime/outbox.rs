@@ -26,7 +26,7 @@ use super::journal::{BatchNumber, Journal, LimitExceeded};
 use super::port::{Outgoing, Purpose, Retry, TopicPartition};
 use super::table::Section;
 use crate::broker::command::AppendBatch;
-use crate::broker::log::{ExtendedMessage, WriterSequence};
+use crate::broker::log::{Message, WriterSequence};
 use crate::broker::request::Response;
 use crate::error::{AppendError, Refused};
 use crate::ids::{ProducerId, Source};
@@ -102,7 +102,7 @@ impl Outbox {
     pub(super) fn push(
         &mut self,
         to: &TopicPartition,
-        message: &ExtendedMessage,
+        message: &Message,
         journal: &mut Journal,
     ) -> Result<(), LimitExceeded> {
         let (writer, chunk) = self.next_position(to, journal);
@@ -331,12 +331,12 @@ impl WriterRow {
 }
 
 /// Decodes the messages of a row. `suffix` is the part of its key after the chunk.
-fn decode_row(suffix: &[u8], row: &[u8]) -> Option<Vec<ExtendedMessage>> {
+fn decode_row(suffix: &[u8], row: &[u8]) -> Option<Vec<Message>> {
     // The key of a pack has a count after its sequence number.
     if suffix.len() > size_of::<u64>() {
         return wire::decode(row).ok();
     }
-    let message: ExtendedMessage = wire::decode(row).ok()?;
+    let message: Message = wire::decode(row).ok()?;
     Some(vec![message])
 }
 
@@ -361,7 +361,7 @@ fn is_permanent(error: &Refused) -> bool {
 /// Whether a permanent error concerns this message of a chunk. Most errors concern all of them.
 fn is_cause(error: &Refused, row: &[u8]) -> bool {
     let Refused::PayloadTooLarge(_, max) = error else { return true };
-    let payload = wire::decode(row).ok().and_then(|message: ExtendedMessage| message.payload);
+    let payload = wire::decode(row).ok().and_then(|message: Message| message.payload);
     payload.is_some_and(|payload| payload.len() > *max as usize)
 }
 

@@ -16,7 +16,7 @@ use std::hash::Hasher;
 use bytes::Bytes;
 use imbl::OrdMap;
 
-use crate::broker::log::ExtendedMessage;
+use crate::broker::log::Message;
 use crate::digest::Digest;
 use crate::ids::Epoch;
 use crate::wire;
@@ -51,7 +51,7 @@ pub struct Table {
 
 /// Returns the leader epoch of the task that wrote a batch. One message of each batch names it.
 #[must_use]
-pub fn batch_epoch(message: &ExtendedMessage) -> Option<Epoch> {
+pub fn batch_epoch(message: &Message) -> Option<Epoch> {
     if message.key.as_deref() != Some(SEAL_KEY) {
         return None;
     }
@@ -67,7 +67,7 @@ impl Section {
 
 impl Table {
     /// Folds a message of the task's log into the table.
-    pub fn apply(&mut self, message: &ExtendedMessage) {
+    pub fn apply(&mut self, message: &Message) {
         if let Some(key) = &message.key {
             // A copy, so that a row does not keep a whole page of the log in memory.
             let value = message.payload.as_deref().map(Bytes::copy_from_slice);

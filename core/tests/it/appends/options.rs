@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use sprawl_core::broker::command::AppendBatch;
-use sprawl_core::broker::log::{AppendOptions, ExtendedMessage, Record, TombstoneCopy};
+use sprawl_core::broker::log::{AppendOptions, Message, Record, TombstoneCopy};
 use sprawl_core::broker::request::Response;
 use sprawl_core::cluster::metadata::Change;
 use sprawl_core::cluster::subscription::DeliveryPatch;
@@ -34,14 +34,15 @@ fn mark(record: &Record) -> Option<TombstoneCopy> {
 #[test]
 fn only_an_option_makes_a_tombstone_a_copy() {
     let mut node = at_level_11();
-    let tombstone = |id: &str| ExtendedMessage { id: id.parse().ok(), ..Default::default() };
+    let tombstone = |id: &str| Message { id: id.parse().ok(), ..Default::default() };
     let marks = [Some(TombstoneCopy::Redundant), Some(TombstoneCopy::Needed)];
-    let options = marks.map(|tombstone_copy| AppendOptions { ttl: None, tombstone_copy }).to_vec();
+    let marked = |tombstone_copy| AppendOptions { tombstone_copy, ..AppendOptions::default() };
+    let options = marks.map(marked).to_vec();
     let copies = AppendBatch { options, ..batch(vec![tombstone("a"), tombstone("b")]) };
     assert_eq!(append(&mut node, copies), Ok((0, false)));
 
     // A message that was read with the mark, as for a dead letter, does not pass it on.
-    let reread = ExtendedMessage { tombstone_copy: marks[0], ..tombstone("c") };
+    let reread = Message { tombstone_copy: marks[0], ..tombstone("c") };
     let similar = vec![tombstone("redundant-tombstone-1"), tombstone("copied-tombstone-1"), reread];
     assert_eq!(append(&mut node, batch(similar)), Ok((2, false)));
 
@@ -53,7 +54,8 @@ fn only_an_option_makes_a_tombstone_a_copy() {
     assert!(stored[0].bytes().ends_with(&[2, 1, 0]) && stored[1].bytes().ends_with(&[2, 0, 0]));
 
     let partition = node.view.partition_number(&topic(), 0).expect("the topic exists").id;
-    let for_old_mirror = stored[0].at_level_10(partition);
+    let converted = stored[0].at_level_10(partition).expect("a valid entry");
+    let [for_old_mirror] = &converted[..] else { panic!("expected one entry: {converted:?}") };
     assert_eq!((stored[0].level(), for_old_mirror.level()), (SAFE_DEFAULTS_LEVEL, BASE_LEVEL));
     assert_eq!(for_old_mirror.message(), Ok(Some(tombstone("a"))));
 }
@@ -62,8 +64,8 @@ fn only_an_option_makes_a_tombstone_a_copy() {
 fn only_an_option_gives_an_appended_message_its_ttl() {
     let mut node = at_level_11();
     let headers = vec![("mqtt-message-expiry".to_owned(), Some("5".into()))];
-    let message = ExtendedMessage { headers, ..ExtendedMessage::default() };
-    let ttl = AppendOptions { ttl: Some(Duration::from_secs(60)), tombstone_copy: None };
+    let message = Message { headers, ..Message::default() };
+    let ttl = AppendOptions { ttl: Some(Duration::from_secs(60)), ..AppendOptions::default() };
     let by_task = AppendBatch {
         writer: Some(writer("_task.1.1", 0, 0)),
         options: vec![ttl, AppendOptions::default()],

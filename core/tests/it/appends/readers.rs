@@ -1,10 +1,10 @@
-//! Filters, dead letters and compaction on extended messages.
+//! Filters, dead letters and compaction on binary messages.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::broker::command::APPEND_BATCH_BYTES_MAX;
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::Message;
 use sprawl_core::broker::request::{FetchFrom, Request, Response, Settlement};
 use sprawl_core::cluster::subscription::{Condition, DeliveryPatch, Filter};
 use sprawl_core::ids::{MESSAGE_ID_BYTES_MAX, NAME_BYTES_MAX, Offset};
@@ -14,7 +14,7 @@ use crate::delivery::{offsets, settle, subscribed, tokens};
 use crate::harness::Node;
 use crate::tiering::advance;
 
-fn dead_letters(node: &mut Node) -> Vec<ExtendedMessage> {
+fn dead_letters(node: &mut Node) -> Vec<Message> {
     let topic = "_dead.orders".parse().expect("valid name");
     let from = FetchFrom::offset(Offset(0));
     let wait = Duration::ZERO;
@@ -28,10 +28,10 @@ fn filters_compare_bytes_and_take_a_null_header_as_absent() {
     let filter = Filter { key, headers: vec![("h".to_owned(), Condition::Exists(true))] };
     let mut node =
         prepared(subscribed(DeliveryPatch { filter: Some(filter), ..Default::default() }));
-    let message = |key: &'static [u8], value: Option<&'static [u8]>| ExtendedMessage {
+    let message = |key: &'static [u8], value: Option<&'static [u8]>| Message {
         key: Some(key.into()),
         headers: vec![("h".to_owned(), value.map(Bytes::from))],
-        ..ExtendedMessage::default()
+        ..Message::default()
     };
     let all = vec![
         message(b"\xffeu", Some(b"")),
@@ -43,7 +43,7 @@ fn filters_compare_bytes_and_take_a_null_header_as_absent() {
 }
 
 #[test]
-fn dead_letter_keeps_an_extended_message_of_any_size() {
+fn dead_letter_keeps_a_binary_message_of_any_size() {
     for original in [binary_message(), sized(APPEND_BATCH_BYTES_MAX)] {
         let mut node = prepared(subscribed(DeliveryPatch::default()));
         assert_eq!(append(&mut node, batch(vec![original.clone()])), Ok((0, false)));
@@ -67,7 +67,7 @@ fn dead_letter_keeps_an_extended_message_of_any_size() {
 fn largest_message_can_be_redriven_and_dead_lettered_again() {
     let mut node = prepared(subscribed(DeliveryPatch::default()));
     let header = |name: &str, bytes| (name.to_owned(), Some(Bytes::from(vec![b'x'; bytes])));
-    let redriven = ExtendedMessage {
+    let redriven = Message {
         id: Some(format!("redriven-{:032x}", 1).parse().expect("valid id")),
         headers: vec![
             header("Sprawl-Redriven-Id", MESSAGE_ID_BYTES_MAX),
@@ -85,8 +85,8 @@ fn largest_message_can_be_redriven_and_dead_lettered_again() {
 #[test]
 fn only_a_null_payload_is_a_tombstone() {
     let mut node = started();
-    let empty = ExtendedMessage { payload: Some(Bytes::new()), ..binary_message() };
-    let all = vec![binary_message(), empty, ExtendedMessage::default()];
+    let empty = Message { payload: Some(Bytes::new()), ..binary_message() };
+    let all = vec![binary_message(), empty, Message::default()];
     assert_eq!(append(&mut node, batch(all)), Ok((0, false)));
     let Some(Response::Fetched { records, .. }) = node.fetch(Offset(0)) else {
         panic!("expected a fetch response");

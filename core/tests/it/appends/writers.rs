@@ -104,17 +104,17 @@ fn task_writers_are_limited_instead_of_evicted() {
 fn restore_keeps_the_writers_of_archived_batches_only() {
     let mut node = prepared(Node::start_with(Disk::default(), tiering::options()));
     // The first batch fills a segment. The state that is uploaded with it covers the others too.
-    send(&mut node, by("w", 0, 0, 50));
+    send(&mut node, by("w", 0, 0, 300));
     node.sync();
     node.advance(std::time::Duration::from_millis(1));
-    send(&mut node, by("w", 0, 50, 1));
+    send(&mut node, by("w", 0, 300, 1));
     send(&mut node, by("other", 0, 0, 1));
     tiering::advance(&mut node, 5);
     let cluster = node.disk.cluster;
     let mut node = Node::start_with(tiering::only_objects(node.disk), tiering::options());
     let point = tiering::restore(&mut node, cluster);
-    assert_eq!((point.end.0, point.lost), (50, 2));
-    assert_eq!(append(&mut node, by("w", 0, 0, 50)), Ok((0, true)));
-    assert_eq!(append(&mut node, by("w", 0, 50, 1)), Ok((50, false)));
-    assert_eq!(append(&mut node, by("other", 0, 0, 1)), Ok((51, false)));
+    assert_eq!((point.end.0, point.lost), (300, 2));
+    assert_eq!(append(&mut node, by("w", 0, 0, 300)), Ok((0, true)));
+    assert_eq!(append(&mut node, by("w", 0, 300, 1)), Ok((300, false)));
+    assert_eq!(append(&mut node, by("other", 0, 0, 1)), Ok((301, false)));
 }

@@ -136,7 +136,7 @@ fn nack_of_a_member_is_answered_after_its_commit() {
 #[test]
 fn key_continues_once_its_dead_letter_is_stored() {
     for is_crash in [false, true] {
-        let mut it = Fixture::group_with("aa", DeliveryPatch::default(), 0);
+        let mut it = Fixture::on_disk("aa").with_group(DeliveryPatch::default());
         let leased = it.pull(A);
         it.defer_reads();
         it.settle(A, &leased[..1], REJECT);
@@ -192,7 +192,7 @@ fn replay_keeps_the_order_of_messages_whose_priority_was_dropped() {
 
 #[test]
 fn second_pull_waits_for_the_read_of_the_first() {
-    let mut it = Fixture::group_with("aab", DeliveryPatch::default(), 0);
+    let mut it = Fixture::on_disk("aab").with_group(DeliveryPatch::default());
     it.defer_reads();
     let first = it.node.request(Request::pull(consumer(A), 1, SECOND));
     let second = it.start_pull(A, SECOND);

@@ -168,7 +168,7 @@ fn trim_that_commits_with_a_rewind_is_respected() {
 
 #[test]
 fn read_in_flight_at_a_rewind_does_not_touch_the_new_leases() {
-    let mut it = Fixture::plain("---", 0);
+    let mut it = Fixture::on_disk("---").with_subscription();
     it.run(commit(1));
     it.defer_reads();
     let old = it.start_pull(None, Duration::ZERO);
@@ -181,7 +181,7 @@ fn read_in_flight_at_a_rewind_does_not_touch_the_new_leases() {
 
 #[test]
 fn dead_letter_in_flight_at_a_rewind_does_not_acknowledge_its_message() {
-    let mut it = Fixture::plain("--", 0);
+    let mut it = Fixture::on_disk("--").with_subscription();
     it.run(commit(1));
     let leased = it.pull(None);
     it.defer_reads();

@@ -157,7 +157,7 @@ fn owner_and_epoch_survive_in_the_checkpoint() {
 #[test]
 fn read_in_flight_at_a_handoff_delivers_nothing() {
     for handoff in [Handoff::Drain, Handoff::Release] {
-        let mut it = Fixture::group_with("aa", DeliveryPatch::default(), 0);
+        let mut it = Fixture::on_disk("aa").with_group(DeliveryPatch::default());
         it.defer_reads();
         let old = it.start_pull(A, Duration::ZERO);
         it.run(assignment(2, B, handoff));

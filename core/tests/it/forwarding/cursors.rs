@@ -45,9 +45,9 @@ fn group(keys: &str) -> (BrokerCluster, [u128; 3]) {
     let replicas: Vec<u128> =
         nodes.first_partition("t").replicas.iter().map(|disk| disk.0).collect();
     for (number, key) in keys.chars().enumerate() {
-        let mut message = message("t", &number.to_string());
-        message.draft.envelope.key = Some(key.to_string());
-        nodes.send(replicas[0], Request::Publish(message));
+        let mut request = message("t", &number.to_string());
+        request.message.key = Some(key.to_string().into());
+        nodes.send(replicas[0], Request::Publish(request));
     }
     let id = send(&mut nodes, replicas[2], assignment(1, A, Handoff::Drain));
     assert_eq!(position_of(nodes.env.responses.remove(&id)).map(|it| it.owner), Ok(Some(A)));

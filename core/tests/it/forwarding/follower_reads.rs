@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use sprawl_core::broker::command::{Command, PartitionCommand};
-use sprawl_core::broker::log::{ExtendedMessage, Isolation, MarkerKind, TransactionMarker};
+use sprawl_core::broker::log::{Isolation, MarkerKind, Message, TransactionMarker};
 use sprawl_core::broker::request::{
     LocalRequest, LogWatch, ProducerBatch, ReplicaFetch, Request, Response, follower_in_zone,
 };
@@ -86,7 +86,7 @@ impl Cluster {
         self.mark(number, MarkerKind::Begin);
         let batch = ProducerBatch {
             source: Source(1),
-            messages: vec![ExtendedMessage::default()],
+            messages: vec![Message::default()],
             producer: Some((PRODUCER, number as u32 - 1)),
             is_transactional: true,
             needs_replicas: true,

@@ -19,15 +19,14 @@ const MILLI: Duration = Duration::from_millis(1);
 
 fn keyed(topic: &str, key: &str, number: u64) -> PublishRequest {
     let mut item = message(topic, &format!("{number:03}"));
-    item.draft.envelope.key = Some(key.to_owned());
+    item.message.key = Some(key.to_owned().into());
     item
 }
 
 /// Returns a message with a producer sequence number. Its key rotates among three values.
 fn numbered(topic: &str, number: u64) -> PublishRequest {
     let mut item = keyed(topic, &format!("k{}", number % 3), number);
-    item.draft.envelope.sequence =
-        Some(Sequence { producer: "p".parse().expect("valid name"), number });
+    item.message.sequence = Some(Sequence { producer: "p".parse().expect("valid name"), number });
     item
 }
 
@@ -194,8 +193,8 @@ fn forwarding_keeps_every_attribute() {
     };
     let items = [0, 1].map(|at| {
         let mut item = PublishRequest { options: options.clone(), ..numbered("t", at) };
-        item.draft.envelope.content_type = Some("text/plain".to_owned());
-        item.draft.envelope.headers.push(("Region".to_owned(), "eu".to_owned()));
+        item.message.content_type = Some("text/plain".to_owned());
+        item.message.headers.push(("Region".to_owned(), Some("eu".into())));
         item
     });
     let last = PublishRequest { options: options.clone(), ..numbered("t", 2) };
@@ -215,7 +214,7 @@ fn forwarding_keeps_every_attribute() {
         let timing = record.header().timing;
         let after = |at: WallTime| Duration::from_millis(at.0 - time);
         assert_eq!((timing.expires.map(after), after(timing.due)), (options.ttl, options.delay));
-        assert_eq!((timing.priority, record.body()), (priority, Ok(Body::Message(item.draft))));
+        assert_eq!((timing.priority, record.body()), (priority, Ok(Body::Message(item.message))));
     }
 }
 

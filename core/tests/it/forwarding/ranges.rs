@@ -19,13 +19,14 @@ use sprawl_core::cluster::subscription::StartFrom;
 use sprawl_core::cluster::topic::{Durability, Resize, TopicConfig};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{DiskId, Generation, MemberId, RequestId, Sequence};
-use sprawl_core::level::GROUPS_LEVEL;
+use sprawl_core::level::{GROUPS_LEVEL, SAFE_DEFAULTS_LEVEL};
 use sprawl_core::state_machine::DiskSpace;
 use sprawl_core::time::WallTime;
 
 use super::{pull, pulled, settle, subscribe};
-use crate::harness::cluster::brokers::{BrokerCluster, Link, id_of};
-use crate::harness::{subscription, topic};
+use crate::harness::cluster::brokers::{BrokerCluster, Link};
+use crate::harness::{id_of, subscription, topic};
+use crate::lanes::lane_batch;
 use crate::resize::{MERGE_BACK, SPLIT, key_in, keyed, stored};
 
 /// Long enough for any one retry or poll.
@@ -116,10 +117,10 @@ fn publish(nodes: &mut BrokerCluster, id: &str, quarter: u64) -> (u32, u64, bool
 }
 
 fn sequenced(id: &str, quarter: u64, number: u64) -> PublishRequest {
-    let mut message = keyed(id, &key_in(quarter));
+    let mut request = keyed(id, &key_in(quarter));
     let producer = "producer".parse().expect("a valid name");
-    message.draft.envelope.sequence = Some(Sequence { producer, number });
-    message
+    request.message.sequence = Some(Sequence { producer, number });
+    request
 }
 
 fn receive(nodes: &mut BrokerCluster) -> Vec<Delivered> {
@@ -178,7 +179,7 @@ fn donor_keeps_the_range_until_the_receiver_is_ready() {
     }
     let receiver = partition(&nodes, from - 1).leader;
     let range = nodes.newest_view().key_range(&topic(), from).expect("it has a range");
-    let is_moving = |one: &PublishRequest| range.contains(&slot_of(one));
+    let is_moving = |one: &PublishRequest| range.contains(&one.message.slot());
     let mut messages =
         (0..).map(|at| keyed(&format!("m{at}"), &format!("k{at}"))).filter(is_moving);
     nodes.disk_space(receiver.0, DiskSpace::Full);
@@ -190,10 +191,6 @@ fn donor_keeps_the_range_until_the_receiver_is_ready() {
     finish_moves(&mut nodes);
     let id = nodes.send(1, Request::Publish(messages.next().expect("keys are endless")));
     assert_eq!(stored(nodes.env.responses.get(&id)).0, from - 1);
-}
-
-fn slot_of(message: &PublishRequest) -> u64 {
-    sprawl_core::broker::request::slot(&message.draft.envelope)
 }
 
 #[test]
@@ -227,6 +224,39 @@ fn duplicates_name_the_original_after_any_number_of_moves() {
         resize(&mut nodes, step);
         assert_eq!(publish(&mut nodes, "first", 3), (0, 1, true), "after {step:?}");
         assert_eq!(publish(&mut nodes, "second", 3), (1, 0, true), "after {step:?}");
+    }
+}
+
+#[test]
+fn lanes_move_with_the_range() {
+    let mut nodes = cluster_with(TopicConfig::default());
+    nodes.commit(Change::Raise { level: SAFE_DEFAULTS_LEVEL });
+    let attempt = |nodes: &mut BrokerCluster, id: &str, quarter, number| {
+        let mut request = keyed(id, &key_in(quarter));
+        request.options.lane = Some(lane_batch(0, number));
+        nodes.request(1, Request::Publish(request))
+    };
+    attempt(&mut nodes, "writer-0", 3, 1);
+    attempt(&mut nodes, "writer-1", 0, 2);
+    attempt(&mut nodes, "writer-2", 3, 2);
+    resize(&mut nodes, SPLIT);
+    assert_eq!(stored(Some(&attempt(&mut nodes, "writer-3", 3, 2))), (1, 0, false));
+
+    let merge = |partition, into| Resize::Merge { partition, into: Some(into) };
+    let finished = Refused::NumberPassed { number: 1, newest: 2 };
+    for step in [Resize::Split { partition: 1 }, merge(2, 1), merge(1, 0), SPLIT] {
+        resize(&mut nodes, step);
+        for (id, quarter, original) in [
+            ("writer-1", 0, (0, 1, true)),
+            ("writer-2", 3, (0, 2, true)),
+            ("writer-3", 3, (1, 0, true)),
+        ] {
+            let retry = attempt(&mut nodes, id, quarter, 2);
+            assert_eq!(stored(Some(&retry)), original, "{id} after {step:?}");
+            assert_eq!(publish(&mut nodes, id, quarter), original, "{id} without its lane");
+        }
+        let late = attempt(&mut nodes, "writer-0", 3, 1);
+        assert!(matches!(&late, Response::Refused(found) if *found == finished), "{late:?}");
     }
 }
 

@@ -1,7 +1,7 @@
-//! Golden encodings of extended messages, atomic appends and the writer table.
+//! Golden encodings of binary messages, atomic appends and the writer table.
 
 use sprawl_core::broker::command::{AppendBatch, Appended, Command, CommandResponse};
-use sprawl_core::broker::log::{BatchPosition, Body, ExtendedMessage, Record, WriterBatch};
+use sprawl_core::broker::log::{BatchPosition, Message, Record, WriterBatch};
 use sprawl_core::error::AppendError;
 use sprawl_core::ids::{Epoch, Offset, PartitionId};
 use sprawl_core::wire;
@@ -9,19 +9,34 @@ use sprawl_core::wire;
 use super::{Encodings, header, name};
 use crate::appends::{append, batch, binary_message, by, started, writer};
 
+impl Encodings {
+    fn message(&mut self, name: &str, message: &Message, position: BatchPosition) {
+        let sealed = Record::seal_message(PartitionId(1), header(true), message, &position);
+        self.add(name, sealed.bytes());
+
+        let opened = Record::open(PartitionId(1), sealed.bytes().clone()).expect("record verifies");
+        assert_eq!(opened.header(), &header(true));
+        assert_eq!(opened.is_continued(), position == BatchPosition::Continued);
+        let batch = match position {
+            BatchPosition::Continued => None,
+            BatchPosition::Last(batch) => batch,
+        };
+        assert_eq!(opened.message_and_batch(), Ok((message.clone(), batch)));
+    }
+}
+
 fn last(count: u32) -> BatchPosition {
     BatchPosition::Last(Some(WriterBatch { writer: writer("w", 2, 300), count }.into()))
 }
 
 #[test]
-fn extended_entries_and_appends_have_their_bytes() {
+fn binary_entries_and_appends_have_their_bytes() {
     let mut forms = Encodings::default();
-    let empty = ExtendedMessage { payload: Some("".into()), ..ExtendedMessage::default() };
-    let full =
-        ExtendedMessage { id: Some(name("id")), payload: Some("p".into()), ..binary_message() };
-    forms.entry("null", Body::Extended(ExtendedMessage::default(), BatchPosition::Last(None)));
-    forms.entry("empty-continued", Body::Extended(empty, BatchPosition::Continued));
-    forms.entry("full-last", Body::Extended(full.clone(), last(3)));
+    let empty = Message { payload: Some("".into()), ..Message::default() };
+    let full = Message { id: Some(name("id")), payload: Some("p".into()), ..binary_message() };
+    forms.message("null", &Message::default(), BatchPosition::ALONE);
+    forms.message("empty-continued", &empty, BatchPosition::Continued);
+    forms.message("full-last", &full, last(3));
     let expected_offset = Some(Offset(3));
     let leader_epoch = Some(Epoch(4));
     let writer = Some(writer("w", 2, 300));
@@ -60,10 +75,9 @@ fn checkpoint_with_writers_has_its_bytes() {
 }
 
 #[test]
-fn extended_entry_needs_a_possible_batch() {
+fn binary_entry_needs_a_possible_batch() {
     let seal = |count| {
-        let body = Body::Extended(ExtendedMessage::default(), last(count));
-        Record::seal(PartitionId(1), header(true), &body)
+        Record::seal_message(PartitionId(1), header(true), &Message::default(), &last(count))
     };
     assert_eq!([0, 1, 5, 6].map(|count| seal(count).body().is_ok()), [false, true, true, false]);
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use sprawl_core::broker::command::{AppendBatch, Command, PartitionCommand};
 use sprawl_core::broker::log::{
-    AppendOptions, Body, ExtendedMessage, Period, PublishOptions, PublishRequest, Record,
+    AppendOptions, Body, LaneBatch, Message, Period, PublishOptions, PublishRequest, Record,
     RedriveConditions, TombstoneCopy, copy_id,
 };
 use sprawl_core::broker::request::{
@@ -21,8 +21,9 @@ use sprawl_core::error::{ReadFailure, Refused};
 use sprawl_core::ids::{EntryIndex, Epoch, IdHash, Offset, PartitionId, Priority, Source};
 use sprawl_core::time::WallTime;
 
-use super::{Encodings, draft, header, name};
+use super::{Encodings, header, name, text_message};
 use crate::appends::{self, batch, writer};
+use crate::lanes::{generated, lane_batch};
 
 const DURATION: Duration = Duration::from_millis(1_500);
 
@@ -95,19 +96,20 @@ fn conditions_of_a_redrive_are_headers_only_at_level_10() {
     let conditions = RedriveConditions { period, searched_partition: Some(7) };
     let headers = [("Sprawl-Redriven-During", "5 6"), ("Sprawl-Redriven-Into", "7")];
     let requests = |redrive: Option<RedriveConditions>, headers: &[(&str, &str)]| {
-        let mut draft = draft(b"body");
-        draft.envelope.id = copy_id(IdHash(1));
-        draft.envelope.key = Some("key".to_owned());
-        draft.envelope.headers.extend(headers.iter().map(|&(a, b)| (a.to_owned(), b.to_owned())));
+        let mut message = text_message(b"body");
+        message.id = Some(copy_id(IdHash(1)));
+        message.key = Some("key".into());
+        let headers = headers.iter().map(|&(name, value)| (name.to_owned(), value.to_owned()));
+        message.headers.extend(Message::text_headers(headers));
         let expected = Some(Offset(3));
-        let messages = vec![draft.clone().into()];
+        let messages = vec![Message { is_published: false, ..message.clone() }];
         let append = AppendBatch { expected_offset: expected, redrive, ..batch(messages) };
         let command = Command::Append(append);
         let redrive = redrive.map(Box::new);
         let options = PublishOptions { expected, redrive, ..PublishOptions::default() };
-        let copy = PublishRequest { source: Source(9), topic: name("t"), draft, options };
+        let copy = PublishRequest { source: Source(9), topic: name("t"), message, options };
         let mut other = PublishRequest { options: PublishOptions::default(), ..copy.clone() };
-        other.draft.envelope.headers.clear();
+        other.message.headers.clear();
         [
             Request::Publish(copy.clone()),
             Request::PublishBatch(vec![other, copy], Routed::default()),
@@ -126,16 +128,36 @@ fn conditions_of_a_redrive_are_headers_only_at_level_10() {
 #[test]
 fn options_of_an_append_arrive_at_both_levels() {
     let headers = vec![("mqtt-message-expiry".to_owned(), Some("60".into()))];
-    let plain = batch(vec![ExtendedMessage { headers, ..ExtendedMessage::default() }]);
-    let ttl = AppendOptions { ttl: Some(Duration::from_secs(60)), tombstone_copy: None };
+    let plain = batch(vec![Message { headers, ..Message::default() }]);
+    let ttl = AppendOptions { ttl: Some(Duration::from_secs(60)), ..AppendOptions::default() };
     let by_task = AppendBatch { writer: Some(writer("_task.1.1", 0, 0)), ..plain.clone() };
-    let copy = AppendOptions { ttl: None, tombstone_copy: Some(TombstoneCopy::Redundant) };
+    let tombstone_copy = Some(TombstoneCopy::Redundant);
+    let copy = AppendOptions { tombstone_copy, ..AppendOptions::default() };
     for level in [10, 11] {
         round_trip(level, &appends::request(plain.clone()));
         round_trip(level, &appends::request(AppendBatch { options: vec![ttl], ..by_task.clone() }));
         round_trip(level, &appends::request(AppendBatch { options: vec![copy], ..plain.clone() }));
     }
     round_trip(11, &appends::request(by_task));
+
+    let scheduled = AppendOptions { delay: DURATION, priority: Priority::MAX, ..ttl };
+    round_trip(11, &appends::request(AppendBatch { options: vec![scheduled], ..plain }));
+}
+
+#[test]
+fn lanes_arrive_at_level_11_and_are_dropped_at_level_10() {
+    let requests = |lanes: [Option<LaneBatch>; 6]| {
+        let messages: Vec<_> = (0..).zip(lanes).map(|(at, lane)| generated(at, lane)).collect();
+        let single = Request::Publish(messages[1].clone());
+        [single, Request::PublishBatch(messages, Routed::default())]
+    };
+    let first = Some(lane_batch(0, 1));
+    let second = Some(lane_batch(u64::MAX, 1));
+    let with_lanes = requests([None, first, first, second, None, first]);
+    for (with_lanes, without) in with_lanes.iter().zip(&requests([None; 6])) {
+        assert_ne!(round_trip(11, with_lanes), round_trip(11, without));
+        assert_eq!(encode(10, with_lanes), round_trip(10, without));
+    }
 }
 
 #[test]
@@ -158,9 +180,10 @@ fn requests_have_their_bytes() {
         priority: Priority::MAX,
         expected: Some(Offset(3)),
         redrive: None,
+        lane: None,
     };
-    let message =
-        PublishRequest { source: Source(9), topic: name("t"), draft: draft(b"body"), options };
+    let message = text_message(b"body");
+    let message = PublishRequest { source: Source(9), topic: name("t"), message, options };
     let fetch = |from| Request::Fetch {
         topic: name("t"),
         partition: 1,
@@ -235,7 +258,7 @@ fn errors() -> Vec<Response> {
 fn responses_have_their_bytes() {
     let of = PartitionId(1);
     let partition = 2;
-    let record = Record::seal(of, header(true), &Body::Message(draft(b"body")));
+    let record = Record::seal(of, header(true), &Body::Message(text_message(b"body")));
     let published = Response::Published { partition, offset: Offset(4), duplicate: true };
     let records = vec![record.clone()];
     let start = Offset(1);

@@ -34,7 +34,7 @@ impl Disk {
         let begin = records[0].header();
         let last = records[records.len() - 1].header();
         assert_eq!(begin.index, first, "the entries to upload are on disk");
-        let end = if last.is_message { last.offset.next() } else { last.offset };
+        let end = records[records.len() - 1].end();
         let segment = Segment {
             epoch,
             first,
@@ -45,7 +45,7 @@ impl Disk {
             to: last.time,
             log_bytes: records.iter().map(|record| record.len() as u64).sum(),
             object_bytes: 1,
-            messages: records.iter().filter(|one| one.header().is_message).count() as u64,
+            messages: records.iter().map(Record::count).sum(),
             compaction: Default::default(),
         };
         self.objects.insert(segment.name(cluster, partition), records);
@@ -80,7 +80,7 @@ impl Disk {
             end,
             to,
             log_bytes,
-            messages: remaining.iter().filter(|one| one.header().is_message).count() as u64,
+            messages: remaining.iter().map(Record::count).sum(),
             compaction,
             ..segments[0]
         };
@@ -140,8 +140,7 @@ impl Disk {
         let records = self.objects.get(&name).expect("segment exists");
         match wanted {
             RemoteRead::Messages { from, count_max, .. } => {
-                let is_wanted =
-                    |record: &&Record| record.header().is_message && record.header().offset >= from;
+                let is_wanted = |record: &&Record| record.count_from(from) > 0;
                 let found = records.iter().filter(is_wanted).take(count_max);
                 ShardInput::ReadDone { read, result: Ok(found.cloned().collect()) }
             }

@@ -1,11 +1,13 @@
 //! Atomic batches under replication: no log and no commit index ends inside a batch (rule A1).
+//!
+//! The batches have an entry for each message, as in old logs and at feature level 10.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, FileFailurePersistence};
-use sprawl_core::broker::log::{ExtendedMessage, Record, WriterBatch, WriterSequence};
+use sprawl_core::broker::log::{Message, Record, WriterSequence};
 use sprawl_core::broker::replication::message::{APPEND_BYTES_MAX, ReplicaMessage};
 use sprawl_core::cluster::topic::Durability;
 use sprawl_core::time::WallTime;
@@ -28,13 +30,11 @@ impl ReplicaCluster {
             if !replication.leads() {
                 return;
             }
-            let message =
-                ExtendedMessage { payload: Some(vec![7; bytes].into()), ..Default::default() };
+            let message = Message { payload: Some(vec![7; bytes].into()), ..Default::default() };
             let id = format!("w{count}").parse().expect("valid name");
             let writer = WriterSequence { id, epoch: ctx.replica.last().0, sequence: 0 };
-            let messages = vec![(message, None); count as usize];
-            let writer = WriterBatch { writer, count };
-            let records = ctx.replica.append_batch(messages, &[], Some(writer), None, WallTime(0));
+            let messages = vec![message; count as usize];
+            let records = ctx.replica.append_unpacked(messages, Some(writer), WallTime(0));
             replication.appended(records, ctx);
         });
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::broker::command::Command;
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::Message;
 use sprawl_core::broker::request::Request;
 use sprawl_core::cluster::metadata::{Change, FEATURE_LEVEL};
 use sprawl_core::cluster::topic::TopicConfig;
@@ -83,7 +83,7 @@ impl Fixture {
 }
 
 fn message(topic: &str, payload: impl Into<Bytes>) -> OutboxMessage {
-    let message = ExtendedMessage { payload: Some(payload.into()), ..ExtendedMessage::default() };
+    let message = Message { payload: Some(payload.into()), ..Message::default() };
     OutboxMessage { topic: name(topic), message }
 }
 

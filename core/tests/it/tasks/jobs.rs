@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use sprawl_core::broker::command::{AppendBatch, Command, PartitionCommand};
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::Message;
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::metadata::{CatalogChange, Change, FEATURE_LEVEL};
 use sprawl_core::ids::{Offset, Source};
@@ -27,7 +27,7 @@ fn start() -> BrokerCluster {
     cluster.create_topic("out", 1);
     cluster.create_topic("errors", 1);
     for partition in 0..2 {
-        let message = ExtendedMessage { payload: Some("{}".into()), ..Default::default() };
+        let message = Message { payload: Some("{}".into()), ..Default::default() };
         let command = Command::Append(AppendBatch::new(Source(u64::MAX), vec![message; 5]));
         let append = PartitionCommand { topic: name("in"), partition, of: None, command };
         let stored = cluster.request(1, Request::Command(Box::new(append)));

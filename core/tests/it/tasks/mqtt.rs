@@ -127,7 +127,7 @@ impl Fixture {
 
     fn publish(&mut self, message: &MqttMessage) {
         let mut request = brokers::message("t", &format!("m{}", self.end().offset));
-        request.draft = message.to_draft(request.draft.envelope.id.clone());
+        request.message = message.to_published(request.id().clone());
         let response = self.cluster.request(1, Request::Publish(request));
         assert!(matches!(response, Response::Published { .. }), "{response:?}");
     }
@@ -142,7 +142,7 @@ impl Fixture {
     fn stored(&mut self) -> Vec<String> {
         self.cluster.advance(MOMENT);
         let all = self.cluster.messages(&self.cluster.partition("t", 0)).into_iter();
-        all.filter_map(|(_, one)| Some(MqttMessage::from_extended(one)?.topic.into())).collect()
+        all.filter_map(|(_, one)| Some(MqttMessage::from_stored(one)?.topic.into())).collect()
     }
 }
 
@@ -386,7 +386,7 @@ fn message_keeps_its_properties_when_stored() {
         user_properties: names.map(|name| (name.to_owned(), "0".to_owned())).into(),
         ..message("a//b")
     };
-    assert_eq!(MqttMessage::from_extended(full.to_extended()), Some(full));
+    assert_eq!(MqttMessage::from_stored(full.to_appended()), Some(full));
 }
 
 #[test]
@@ -398,7 +398,7 @@ fn filters_follow_the_specification() {
         let condition = Condition::Mqtt(filter.parse().expect("a filter"));
         let filter = Filter { key: Some(condition), headers: Vec::new() };
         assert_eq!(filter.level(), MQTT_LEVEL);
-        filter.passes(Some(key), &[])
+        filter.passes(Some(key.as_bytes()), &[])
     };
     assert!(passes("a/#", "a") && passes("+/+", "/a") && passes("$share/g/$a/+", "$a/"));
     assert!(!passes("#", "$a") && !passes("a/+", "a") && !passes("#", "a/+"));

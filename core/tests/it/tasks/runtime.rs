@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 use sprawl_core::broker::command::{AppendBatch, Command, PartitionCommand, TaskCall};
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::Message;
 use sprawl_core::broker::request::{FetchFrom, Request, Response};
 use sprawl_core::error::Refused;
 use sprawl_core::health::ConcernKind;
@@ -37,7 +37,7 @@ impl Task for Numbering {
                 ctx.put(b"count", (number + 1).to_string()).expect("the row fits");
                 let payload = record.message().expect("decodes").and_then(|one| one.payload);
                 let copy = format!("{number}:{}", text(&payload.unwrap_or_default()));
-                let message = ExtendedMessage { payload: Some(copy.into()), ..Default::default() };
+                let message = Message { payload: Some(copy.into()), ..Default::default() };
                 ctx.emit(&first_of("out"), &message).expect("the message fits");
             }
             TaskEvent::Called { call, request } => match execute(&text(request), ctx) {
@@ -263,8 +263,7 @@ fn load_is_repeated_if_the_checksum_differs() {
     let mut cluster = start(3);
     ask(&mut cluster, "put k v");
     let append = |payload| {
-        let messages =
-            vec![ExtendedMessage { key: Some("tx".into()), payload, ..Default::default() }];
+        let messages = vec![Message { key: Some("tx".into()), payload, ..Default::default() }];
         let source = Source(u64::MAX);
         command(Command::Append(AppendBatch::new(source, messages)))
     };
@@ -296,7 +295,7 @@ fn undecodable_position_writer_or_outbox_row_fails_the_task() {
         let table = cluster.table(LOG, 0);
         let (key, _) = table.iter().find(|(key, _)| key.starts_with(section)).expect("a row");
         let payload = Some("damaged".into());
-        let row = ExtendedMessage { key: Some(key.clone()), payload, ..Default::default() };
+        let row = Message { key: Some(key.clone()), payload, ..Default::default() };
         let batch = AppendBatch::new(Source(u64::MAX), vec![row]);
         let follower = leader(&cluster) % 3 + 1;
         let stored = cluster.request(follower, command(Command::Append(batch)));

@@ -9,6 +9,7 @@ mod index_copy;
 mod opening;
 mod salvage;
 mod space;
+mod stripes;
 mod sync_marker;
 pub(crate) mod table;
 mod tuning;
@@ -35,6 +36,7 @@ use directory::SegmentDirectory;
 pub(crate) use opening::CheckedDatabase;
 use opening::open_error;
 pub use salvage::Salvage;
+use stripes::in_stripe;
 use table::RocksTable;
 use worker::Worker;
 
@@ -62,6 +64,8 @@ pub struct RocksStorage {
 
 struct Shared {
     path: PathBuf,
+    /// The paths of all stripes, to which `disk_max_bytes` applies together.
+    stripe_paths: Vec<PathBuf>,
     disk_max_bytes: Option<u64>,
     reserve_bytes: u64,
     ballast: Arc<ballast::Ballast>,
@@ -90,9 +94,11 @@ impl RocksStorage {
     }
 
     pub(crate) fn open_checked(database: CheckedDatabase) -> Result<Self, OpenError> {
-        let (store, table) = database.open_store()?;
+        let (store, table) =
+            database.open_store().map_err(|error| in_stripe(database.stripe, error))?;
         let shared = Shared {
             path: database.path,
+            stripe_paths: database.stripe_paths,
             ballast: database.ballast,
             disk_max_bytes: database.options.disk_max_bytes,
             reserve_bytes: database.sizes.segments().reserve_bytes,
@@ -146,9 +152,12 @@ impl Shared {
         let Some(capacity) = self.disk_max_bytes else {
             return Ok(disk);
         };
-        let segments = SegmentDirectory::of_database(&self.path);
-        let copy = index_copy::copy_path(&self.path).metadata().map_or(0, |file| file.len());
-        let used = copy + space::of_folder(&self.path)? + space::of_folder(segments.path())?;
+        let mut used = 0;
+        for path in &self.stripe_paths {
+            let segments = SegmentDirectory::of_database(path);
+            let copy = index_copy::copy_path(path).metadata().map_or(0, |file| file.len());
+            used += copy + space::of_folder(path)? + space::of_folder(segments.path())?;
+        }
         Ok(space::fuller(disk, Usage { used, capacity }))
     }
 }

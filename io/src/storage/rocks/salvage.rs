@@ -9,6 +9,7 @@ use super::RocksOptions;
 use super::directory::SegmentDirectory;
 use super::index_copy::CopiedIndex;
 use super::opening::{CheckedDatabase, marker_path, open_error, open_read_only};
+use super::stripes::in_stripe;
 use super::sync_marker::SyncMarker;
 use super::table::RocksTable;
 use super::tuning::INDEX;
@@ -24,6 +25,11 @@ pub struct Salvage {
     /// The number of synced writes that are lost; `None` if the number is unknown. Such a write may
     /// hold anything, including acknowledged messages and the node's vote.
     pub lost_writes: Option<u64>,
+    repairs: Vec<StripeRepair>,
+}
+
+/// The repair of one stripe.
+struct StripeRepair {
     /// The copy that replaces the index, if that is damaged.
     copy: Option<Arc<CopiedIndex>>,
     database: CheckedDatabase,
@@ -35,15 +41,29 @@ pub(super) fn rebuild_path(database: &Path) -> PathBuf {
 }
 
 impl Salvage {
-    /// Examines the database in `path`. Returns `None` if it opens as it is.
-    pub(crate) fn plan(path: &Path, options: &RocksOptions) -> Result<Option<Self>, OpenError> {
+    /// Examines all stripes of the database in `path`, of which the identity file has `recorded`.
+    /// Returns `None` if they open as they are.
+    pub(crate) fn plan(
+        path: &Path,
+        options: &RocksOptions,
+        recorded: usize,
+    ) -> Result<Option<Self>, OpenError> {
+        let mut plans = Vec::new();
+        for database in CheckedDatabase::unchecked_stripes(path, options, recorded, recorded)? {
+            let stripe = database.stripe;
+            plans.extend(Self::plan_stripe(database).map_err(|error| in_stripe(stripe, error))?);
+        }
+        Ok(plans.into_iter().reduce(Self::merge))
+    }
+
+    fn plan_stripe(database: CheckedDatabase) -> Result<Option<Self>, OpenError> {
+        let path = &database.path;
         let is_flagged = rebuild_path(path).exists();
-        let problem = match CheckedDatabase::check(path, options) {
+        let problem = match database.verify() {
             Err(error) => error.to_string(),
             Ok(_) if is_flagged => "a read found the index corrupt".to_owned(),
             Ok(_) => return Ok(None),
         };
-        let database = CheckedDatabase::unchecked(path, options)?;
         let noted = SyncMarker::read(&marker_path(path)).ok().flatten();
         let open_intact = |noted| {
             let table = RocksTable::read_only(open_read_only(path, database.sizes, noted).ok()?);
@@ -62,14 +82,30 @@ impl Salvage {
             }
         };
         let files = SalvagedFiles::survey(&SegmentDirectory::of_database(path), table)?;
-        let damaged_files = files.damaged.iter().map(ToString::to_string).collect();
-        Ok(Some(Self { problem, damaged_files, lost_writes: files.lost_writes, copy, database }))
+        let prefix = match database.stripe {
+            0 => String::new(),
+            stripe => format!("stripe {stripe}: "),
+        };
+        Ok(Some(Self {
+            problem: format!("{prefix}{problem}"),
+            damaged_files: files.damaged.iter().map(|id| format!("{prefix}{id}")).collect(),
+            lost_writes: files.lost_writes,
+            repairs: vec![StripeRepair { copy, database }],
+        }))
+    }
+
+    fn merge(mut self, other: Self) -> Self {
+        self.problem = format!("{}; {}", self.problem, other.problem);
+        self.damaged_files.extend(other.damaged_files);
+        self.lost_writes = self.lost_writes.zip(other.lost_writes).map(|(own, more)| own + more);
+        self.repairs.extend(other.repairs);
+        self
     }
 
     /// Whether the index is rebuilt from its copy.
     #[must_use]
     pub fn rebuilds_index(&self) -> bool {
-        self.copy.is_some()
+        self.repairs.iter().any(|repair| repair.copy.is_some())
     }
 
     /// Carries out the repair, and accepts any loss. After a crash, plan and apply it again.
@@ -78,6 +114,12 @@ impl Salvage {
     ///
     /// Any I/O error.
     pub fn apply(self) -> Result<(), OpenError> {
+        self.repairs.into_iter().try_for_each(StripeRepair::apply)
+    }
+}
+
+impl StripeRepair {
+    fn apply(self) -> Result<(), OpenError> {
         let path = &self.database.path;
         let directory = SegmentDirectory::of_database(path);
         directory.ensure_exists().map_err(open_error)?;

@@ -54,17 +54,22 @@ pub(super) struct RocksTable {
     marker: Option<SyncMarker>,
     /// Locked during a commit, so that a dump sees none half done.
     copy: Mutex<Option<IndexCopy>>,
-    /// Whether a read has found corruption that the next start can repair.
-    needs_rebuild: AtomicBool,
+    /// Whether a read has found corruption that the next start can repair. The stripes share it, so
+    /// that the next write to any of them stops the node.
+    needs_rebuild: Arc<AtomicBool>,
 }
 
 impl RocksTable {
     pub(super) fn read_only(db: Database) -> Self {
-        Self { db, marker: None, copy: Mutex::default(), needs_rebuild: false.into() }
+        Self { db, marker: None, copy: Mutex::default(), needs_rebuild: Arc::default() }
     }
 
-    pub(super) fn writable(db: Database, marker: SyncMarker) -> Self {
-        Self { marker: Some(marker), ..Self::read_only(db) }
+    pub(super) fn writable(
+        db: Database,
+        marker: SyncMarker,
+        needs_rebuild: Arc<AtomicBool>,
+    ) -> Self {
+        Self { marker: Some(marker), needs_rebuild, ..Self::read_only(db) }
     }
 
     /// Keeps a copy of the table from now on.

@@ -56,14 +56,28 @@ const MEMTABLE_RANGE_DELETIONS_MAX: u32 = 500;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sizes {
     file: u64,
+    /// The size of a write buffer, summed over the stripes.
     buffer: u64,
+    stripes: usize,
 }
 
 impl Sizes {
     /// The sizes for a disk of `capacity` bytes.
     pub(super) fn of(capacity: u64) -> Self {
         let file = (capacity / FILE_SHARE).clamp(FILE_BYTES_MIN, FILE_BYTES_MAX);
-        Self { file, buffer: (file / BUFFER_SHARE).max(BUFFER_BYTES_MIN) }
+        Self { file, buffer: (file / BUFFER_SHARE).max(BUFFER_BYTES_MIN), stripes: 1 }
+    }
+
+    /// The sizes for one of several stripes, which divide buffers, caches and open tables among
+    /// them. The reserve is for all of them.
+    pub(super) fn shared_by(self, stripes: usize) -> Self {
+        Self { stripes, ..self }
+    }
+
+    /// The most stripes among which the buffers can be divided: one for each 2 GiB of the disk, and
+    /// for each 256 MiB of a memory limit.
+    pub(super) fn stripes_max(self) -> usize {
+        self.memory_buffer() / BUFFER_BYTES_MIN as usize
     }
 
     /// The options of the segment store. The reserve lets the cleaner write a file, and RocksDB
@@ -82,8 +96,8 @@ impl Sizes {
         opts.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         opts.set_recycle_log_file_num(RECYCLED_LOGS);
         opts.set_track_and_verify_wals_in_manifest(true);
-        opts.set_max_total_wal_size(BUFFERS * self.buffer);
-        opts.set_max_open_files(open_tables_max());
+        opts.set_max_total_wal_size(BUFFERS * self.stripe_buffer());
+        opts.set_max_open_files(open_tables_max() / self.stripes as i32);
         opts.set_max_background_jobs(2);
         opts.set_paranoid_checks(true);
         // Limit RocksDB's info log to a few small files.
@@ -110,10 +124,15 @@ impl Sizes {
         names.map(|name| ColumnFamilyDescriptor::new(name, self.family(name, &cache))).collect()
     }
 
-    /// The size of a write buffer under the memory limit.
+    /// The size of one stripe's write buffer.
+    fn stripe_buffer(self) -> u64 {
+        (self.buffer / self.stripes as u64).max(BUFFER_BYTES_MIN)
+    }
+
+    /// That size under the memory limit.
     fn memory_buffer(self) -> usize {
         let allowed = crate::memory::scaled((FILE_BYTES_MAX / BUFFER_SHARE) as usize);
-        allowed.clamp(BUFFER_BYTES_MIN as usize, self.buffer as usize)
+        (allowed / self.stripes).clamp(BUFFER_BYTES_MIN as usize, self.stripe_buffer() as usize)
     }
 
     fn family(self, name: &str, cache: &Cache) -> Options {

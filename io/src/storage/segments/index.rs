@@ -46,6 +46,8 @@ pub(super) struct Index {
     flushed: Position,
     /// The packed file whose rows are being inserted. It is kept even while none names it.
     installing: Option<FileId>,
+    /// This store's share of [`BUFFERED_BYTES_MAX`].
+    buffered_bytes_max: usize,
 }
 
 /// The part of a partition's index that is in memory only.
@@ -71,7 +73,19 @@ impl Index {
         }
         let usage = UsageMap::load(&*table)?;
         let table = BufferedTable::new(table);
-        Ok(Self { table, partitions, usage, position, flushed: position, installing: None })
+        Ok(Self {
+            table,
+            partitions,
+            usage,
+            position,
+            flushed: position,
+            installing: None,
+            buffered_bytes_max: BUFFERED_BYTES_MAX,
+        })
+    }
+
+    pub(super) fn share_memory(&mut self, stores: usize) {
+        self.buffered_bytes_max = BUFFERED_BYTES_MAX / stores;
     }
 
     pub(super) fn table(&self) -> &BufferedTable {
@@ -326,7 +340,7 @@ impl Index {
 
     fn exceeds_limits(&self, factor: usize) -> bool {
         self.position.sequence - self.flushed.sequence >= UNFLUSHED_FRAMES_MAX.get() * factor as u64
-            || self.table.buffered_bytes() >= BUFFERED_BYTES_MAX * factor
+            || self.table.buffered_bytes() >= self.buffered_bytes_max * factor
     }
 
     /// Returns the changes that bring the table up to date, and the files that may be deleted once

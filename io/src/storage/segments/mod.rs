@@ -157,6 +157,11 @@ impl SegmentStore {
         })
     }
 
+    /// Limits the buffered changes of the index to the share of one of `stores` stores.
+    pub fn share_memory(&self, stores: usize) {
+        self.index_mut().share_memory(stores);
+    }
+
     /// Writes a batch, which is readable at once and durable after the next [`sync`](Self::sync).
     ///
     /// # Errors

@@ -1,9 +1,7 @@
 //! A model of a partition's log, which generates test entries and the expected results of reads.
 
 use bytes::Bytes;
-use sprawl_core::broker::log::{
-    Body, ControlRecord, Draft, Envelope, Header, Record, Timing, WriteBatch,
-};
+use sprawl_core::broker::log::{Body, ControlRecord, Header, Message, Record, Timing, WriteBatch};
 use sprawl_core::ids::{Boot, DiskId, EntryIndex, Epoch, Offset, PartitionId};
 use sprawl_core::time::WallTime;
 
@@ -43,9 +41,7 @@ impl ModelLog {
     pub(super) fn message(&mut self, payload: impl Into<Bytes>) {
         let id = format!("{}-{}", self.partition, self.offset);
         let id = id.parse().expect("valid message ID");
-        let envelope =
-            Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
-        self.push(&Body::Message(Draft { envelope, payload: payload.into() }));
+        self.push(&Body::Message(Message::published(id, payload)));
         self.offset = self.offset.next();
     }
 

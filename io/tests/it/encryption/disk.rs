@@ -2,9 +2,8 @@
 //! missing key.
 
 use bytes::Bytes;
-use sprawl_core::broker::log::BatchPosition;
 use sprawl_core::broker::log::{
-    Body, Checkpoint, ExtendedMessage, HEADER_BYTES, Header, Record, Recovery, WriteBatch,
+    Body, Checkpoint, HEADER_BYTES, Header, Message, Record, Recovery, WriteBatch,
 };
 use sprawl_core::ids::{EntryIndex, Epoch, Offset, PartitionId};
 use sprawl_core::time::WallTime;
@@ -67,8 +66,8 @@ fn message(index: u64) -> Record {
         is_message: true,
         timing: Default::default(),
     };
-    let message = ExtendedMessage { payload: Some("payload".into()), ..Default::default() };
-    Record::seal(PARTITION, header, &Body::Extended(message, BatchPosition::Last(None)))
+    let message = Message { payload: Some("payload".into()), ..Default::default() };
+    Record::seal(PARTITION, header, &Body::Message(message))
 }
 
 async fn commit(disk: &impl Disk, store: WriteBatch) {

@@ -1,7 +1,7 @@
 //! The dead letters of connectors.
 
 use bytes::Bytes;
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::Message;
 use sprawl_core::broker::origin_headers::{REDRIVEN_FROM, is_copy_id};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{Offset, TopicName};
@@ -22,7 +22,7 @@ const TRUNCATED_BYTES_MAX: usize = 64 << 10;
 /// would otherwise block the connector.
 pub(super) fn dead_letter(
     definition: &Definition,
-    mut message: ExtendedMessage,
+    mut message: Message,
     reason: &str,
     origin: Option<(u32, Offset)>,
     view: &View,
@@ -40,6 +40,13 @@ pub(super) fn dead_letter(
         message.headers.retain(|(name, _)| name != REDRIVEN_FROM);
     }
     message.headers.extend_from_slice(&headers);
+    // The letter is appended, so only a null payload keeps it a tombstone for a redrive.
+    let source = view.topics.get(&definition.settings.topic);
+    if message.is_tombstone() && source.is_some_and(|found| found.config.compaction) {
+        message.payload = None;
+    }
+    message.is_published = false;
+    message.sequence = None;
     let mut letter = OutboxMessage { topic, message };
     if let Err(RejectedCommit::MessageTooLarge(..)) = letter.check(view) {
         // Not `None`, which would delete the key in a compacted topic.

@@ -27,7 +27,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use sprawl_connectors::{Connector, ConnectorConfig, REASON_BYTES_MAX, WriteAudit};
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::Message;
 use sprawl_core::broker::origin_headers::connector_recipient;
 use sprawl_core::cluster::access::{Action, Traffic};
 use sprawl_core::cluster::metadata::View;
@@ -378,7 +378,7 @@ impl<'a> Sink<'a> {
         self.positions.delays.truncate(number, position.next);
         match read {
             Ok(input) => {
-                let used = Traffic::of(input.originals.values().map(ExtendedMessage::bytes));
+                let used = Traffic::of(input.originals.values().map(Message::bytes));
                 connectors.service.quotas().charge_actor(&actor, Action::Consume, topic, used);
                 Ok(input)
             }

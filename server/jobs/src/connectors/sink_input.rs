@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use sprawl_connectors::{Batching, Notations, NumberUnits, SinkBatch, SinkMessage};
-use sprawl_core::broker::log::{ExtendedMessage, Record};
+use sprawl_core::broker::log::{Message, Record};
 use sprawl_core::broker::origin_headers::is_for_other;
 use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::ids::{NUMBER_MAX, Offset, TopicName};
@@ -41,7 +41,7 @@ pub(super) struct InputBatch {
     /// The offset after the batch.
     pub(super) end: Offset,
     /// The stored messages by offset, including the rejected ones.
-    pub(super) originals: BTreeMap<u64, ExtendedMessage>,
+    pub(super) originals: BTreeMap<u64, Message>,
     /// The reasons why messages are dead letters and not in `batch`, by offset.
     pub(super) rejected: BTreeMap<u64, String>,
     /// The messages below `end` that are not due, and so not in `batch`.
@@ -222,14 +222,13 @@ impl Connectors {
         let Some(original) = record.message()? else { return Ok(()) };
         let offset = record.header().offset.0;
         let time = record.header().time;
-        let is_tombstone = record.key()?.is_some_and(|key| key.is_tombstone);
         let headers = original.headers.iter().cloned();
         let plain = if input.is_exact { self.batch_notations(input).plain.clone() } else { None };
         let mut message = SinkMessage {
             offset,
             timestamp_ms: original.created.unwrap_or(time).0.try_into().unwrap_or(i64::MAX),
             key: original.key.clone(),
-            payload: if is_tombstone { None } else { original.payload.clone() },
+            payload: if original.is_tombstone() { None } else { original.payload.clone() },
             content_type: original.content_type.clone(),
             headers: headers.map(|(name, value)| (name, value.unwrap_or_default())).collect(),
             notations: plain.clone(),
@@ -304,7 +303,7 @@ impl Connectors {
     async fn decode_for_sink(
         &self,
         input: &mut InputBatch,
-        message: &ExtendedMessage,
+        message: &Message,
         part: MessagePart,
     ) -> Result<Result<Option<DecodedRow>, DecodeError>, ServiceError> {
         let decoded = self.decode_part(input, message, part);
@@ -322,7 +321,7 @@ impl Connectors {
     fn decode_part(
         &self,
         input: &mut InputBatch,
-        message: &ExtendedMessage,
+        message: &Message,
         part: MessagePart,
     ) -> Result<Option<DecodedRow>, DecodeError> {
         if !part.may_name_schema(message) {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_connectors::{SourceMessage, Sweep};
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::Message;
 use sprawl_core::ids::{Offset, TopicName};
 use sprawl_core::tasks::connectors::{
     CONNECTOR_HEADER, OutboxMessage, RejectedCommit, SweepScope, SweepStep, TopicSweep,
@@ -31,15 +31,15 @@ pub(super) struct Sweeper<'a> {
 }
 
 /// Converts a message of the source `definition`.
-pub(super) fn to_message(definition: &Definition, change: &SourceMessage) -> ExtendedMessage {
+pub(super) fn to_message(definition: &Definition, change: &SourceMessage) -> Message {
     let own = (CONNECTOR_HEADER.to_owned(), definition.name().to_owned());
     let headers = change.headers.iter().cloned().chain([own]);
-    ExtendedMessage {
+    Message {
         key: change.key.clone().map(Bytes::from),
         content_type: change.payload.is_some().then(|| "application/json".to_owned()),
         headers: headers.map(|(name, value)| (name, Some(Bytes::from(value)))).collect(),
         payload: change.payload.clone(),
-        ..ExtendedMessage::default()
+        ..Message::default()
     }
 }
 
@@ -88,7 +88,7 @@ impl Sweeper<'_> {
             let detail = format!("partition {partition} of \"{topic}\" cannot be read to its end");
             return Err(ServiceError::Unavailable(detail));
         }
-        let mut messages: Vec<ExtendedMessage> = Vec::new();
+        let mut messages: Vec<Message> = Vec::new();
         for record in &page.records {
             messages.extend(record.message()?);
         }
@@ -107,7 +107,7 @@ impl Sweeper<'_> {
         let tombstone = to_message(self.definition, &tombstone);
         let mut output = Output { transferred: keys.len() as u64, ..Output::default() };
         for key in keys {
-            let message = ExtendedMessage { key: Some(key.into()), ..tombstone.clone() };
+            let message = Message { key: Some(key.into()), ..tombstone.clone() };
             output.messages.push(OutboxMessage { topic: self.topic.clone(), message });
         }
         self.connectors.service.actors().admitted(&actor).await;

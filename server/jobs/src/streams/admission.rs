@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::Message;
 use sprawl_core::cluster::access::{Action, Actor, Allowance, Traffic};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{PartitionId, TopicName};
@@ -34,7 +34,7 @@ impl Extensions for JobAdmission {
         &self,
         view: &View,
         topic: &TopicName,
-        message: &ExtendedMessage,
+        message: &Message,
         is_key: bool,
     ) -> Result<Bytes, FormatError> {
         self.inner.wire_format(view, topic, message, is_key)

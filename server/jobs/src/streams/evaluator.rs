@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sprawl_core::broker::log::{ExtendedMessage, Record};
+use sprawl_core::broker::log::{Message, Record};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{PartitionId, TopicName};
 use sprawl_core::small_limits::Limit;
@@ -145,7 +145,7 @@ impl Extensions for CancellableExtensions {
         &self,
         view: &View,
         topic: &TopicName,
-        message: &ExtendedMessage,
+        message: &Message,
         is_key: bool,
     ) -> Result<Bytes, FormatError> {
         self.inner.wire_format(view, topic, message, is_key)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::Message;
 use sprawl_core::cluster::metadata::{SettingKey, View};
 use sprawl_core::ids::{PartitionId, TopicName};
 use sprawl_core::streams::{
@@ -67,7 +67,7 @@ impl Extensions for NodeExtensions {
         &self,
         view: &View,
         topic: &TopicName,
-        message: &ExtendedMessage,
+        message: &Message,
         is_key: bool,
     ) -> Result<Bytes, FormatError> {
         let part = if is_key { MessagePart::Key } else { MessagePart::Value };

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use sprawl_core::broker::command::APPEND_BATCH_BYTES_MAX;
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::Message;
 use sprawl_core::broker::request::PRODUCER_BATCH_MESSAGES_MAX;
 use sprawl_core::checksum::crc32c;
 use sprawl_core::ids::KafkaProducer;
@@ -34,7 +34,7 @@ const MISCOUNTED: BatchError = BatchError::Invalid("its record count is wrong");
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DecodedBatch {
     /// The records; at least one. Their keys, values and header values share the batch's buffer.
-    pub messages: Vec<ExtendedMessage>,
+    pub messages: Vec<Message>,
     /// The idempotent producer, and the sequence number of the first record.
     pub producer: Option<(KafkaProducer, u32)>,
     /// Whether the batch belongs to a transaction. It then has a producer.

@@ -13,7 +13,7 @@ use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
 use kafka_protocol::records::{
     self, Compression, Record, RecordBatchDecoder, RecordBatchEncoder, RecordEncodeOptions,
 };
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::Message;
 use sprawl_core::broker::request::PRODUCER_BATCH_MESSAGES_MAX;
 use sprawl_core::checksum::crc32c;
 use sprawl_core::ids::{KafkaProducer, Offset};
@@ -196,18 +196,18 @@ fn old_produce_is_rejected_per_partition() {
     assert_eq!(&frame[..], b"\0\0\0\x0a\0\0\0\x07\0\x23\0\0\0\0");
 }
 
-fn messages() -> Vec<ExtendedMessage> {
-    let at = |time| ExtendedMessage { created: Some(WallTime(time)), ..Default::default() };
+fn messages() -> Vec<Message> {
+    let at = |time| Message { created: Some(WallTime(time)), ..Default::default() };
     let headers = [Some(Bytes::from_static(b"\xff")), None, Some(Bytes::new())];
     vec![
-        ExtendedMessage { payload: Some(vec![7_u8; 70_000].into()), ..at(1 << 40) },
-        ExtendedMessage { key: Some(Bytes::from_static(b"\0key")), ..at(5) },
-        ExtendedMessage { headers: headers.map(|value| ("h".to_owned(), value)).into(), ..at(0) },
-        ExtendedMessage { key: Some(Bytes::new()), payload: Some(Bytes::new()), ..at(1 << 50) },
+        Message { payload: Some(vec![7_u8; 70_000].into()), ..at(1 << 40) },
+        Message { key: Some(Bytes::from_static(b"\0key")), ..at(5) },
+        Message { headers: headers.map(|value| ("h".to_owned(), value)).into(), ..at(0) },
+        Message { key: Some(Bytes::new()), payload: Some(Bytes::new()), ..at(1 << 50) },
     ]
 }
 
-fn write(messages: &[ExtendedMessage]) -> Vec<u8> {
+fn write(messages: &[Message]) -> Vec<u8> {
     let mut writer = BatchWriter::new(Offset(0), TimestampType::CreateTime, 0);
     for (offset, message) in (0..).zip(messages) {
         writer.push(Offset(offset), message.created.unwrap_or(WallTime(0)), message);
@@ -268,7 +268,7 @@ fn batch_of_the_crate_decodes() {
 #[test]
 fn invalid_batches_are_rejected() {
     let headers = vec![("h".to_owned(), None)];
-    let batch = write(&[ExtendedMessage { headers, ..Default::default() }]);
+    let batch = write(&[Message { headers, ..Default::default() }]);
     let code = |batch: Bytes| decode_batch(batch).err().map(|error| error.response_error().code());
     let invalid = ResponseError::InvalidRecord;
     let corrupt = ResponseError::CorruptMessage;
@@ -301,12 +301,12 @@ fn invalid_batches_are_rejected() {
 
 #[test]
 fn records_and_headers_are_limited() {
-    let records = vec![ExtendedMessage::default(); PRODUCER_BATCH_MESSAGES_MAX + 1];
+    let records = vec![Message::default(); PRODUCER_BATCH_MESSAGES_MAX + 1];
     assert!(decode_batch(write(&records[1..]).into()).is_ok());
     let error = decode_batch(write(&records).into()).err();
     assert_eq!(error, Some(BatchError::TooManyRecords(PRODUCER_BATCH_MESSAGES_MAX)));
     let headers = vec![(String::new(), None); BATCH_HEADERS_MAX / 2 + 1];
-    let message = ExtendedMessage { headers, ..Default::default() };
+    let message = Message { headers, ..Default::default() };
     let error = decode_batch(write(&[message.clone(), message]).into()).err();
     assert_eq!(error, Some(BatchError::TooManyHeaders(BATCH_HEADERS_MAX)));
 }
@@ -352,7 +352,7 @@ fn written_batch_is_compressed_only_if_that_makes_it_smaller() {
         for (size, expected) in [(1, Compression::None), (200_000, compression)] {
             let payload = Some(vec![7_u8; size].into());
             let created = Some(WallTime(5));
-            let message = ExtendedMessage { payload, created, ..Default::default() };
+            let message = Message { payload, created, ..Default::default() };
             let writer = BatchWriter::new(Offset(0), TimestampType::CreateTime, 0);
             let mut writer = writer.with_compression(compression);
             writer.push(Offset(0), WallTime(5), &message);
@@ -365,7 +365,7 @@ fn written_batch_is_compressed_only_if_that_makes_it_smaller() {
 #[test]
 fn decompression_stops_at_its_limit() {
     let payload = Some(vec![0_u8; DECOMPRESSED_BYTES_MAX].into());
-    for batch in compress(&write(&[ExtendedMessage { payload, ..Default::default() }])) {
+    for batch in compress(&write(&[Message { payload, ..Default::default() }])) {
         assert_eq!(decode_batch(seal(batch)).err(), Some(BatchError::DecompressedTooLarge));
     }
 }
@@ -375,7 +375,7 @@ fn decompression_stops_at_its_limit() {
 fn spans(timestamps: TimestampType, input: &[(u64, u64)], next: u64) -> Vec<(u64, u64, u32)> {
     let mut writer = BatchWriter::new(Offset(10), timestamps, 0);
     for &(offset, time) in input {
-        writer.push(Offset(offset), WallTime(time), &ExtendedMessage::default());
+        writer.push(Offset(offset), WallTime(time), &Message::default());
     }
     let mut bytes = writer.finish(Offset(next));
     let sets = RecordBatchDecoder::decode_all(&mut bytes.clone()).expect("batches");

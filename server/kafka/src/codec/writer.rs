@@ -1,7 +1,7 @@
 //! Encodes the record batches of Fetch responses.
 
 use bytes::{BufMut, Bytes};
-use sprawl_core::broker::log::{ExtendedMessage, KafkaBatch, Record};
+use sprawl_core::broker::log::{KafkaBatch, Message, Record};
 use sprawl_core::checksum::crc32c;
 use sprawl_core::ids::{Offset, PartitionId};
 use sprawl_core::records::{Compression, compress, put_unsigned_varint};
@@ -84,7 +84,7 @@ impl BatchWriter {
     }
 
     /// Appends a record. Offsets must increase, and may have gaps.
-    pub fn push(&mut self, offset: Offset, timestamp: WallTime, message: &ExtendedMessage) {
+    pub fn push(&mut self, offset: Offset, timestamp: WallTime, message: &Message) {
         assert!(offset.0 >= self.next, "the offsets of a read must increase");
         let timestamp = i64::try_from(timestamp.0).unwrap_or(i64::MAX);
         let shares_time = self.timestamps == TimestampType::LogAppendTime;
@@ -142,10 +142,10 @@ impl BatchWriter {
             self.close(&batch, self.timestamps.flag());
         }
         if self.next < next.0 {
-            let marker = ExtendedMessage {
+            let marker = Message {
                 key: Some(Bytes::from_static(&MARKER_KEY)),
                 payload: Some(Bytes::from_static(&MARKER_VALUE)),
-                ..ExtendedMessage::default()
+                ..Message::default()
             };
             let batch = OpenBatch { count: 1, ..OpenBatch::new(&mut self.buffer, next.0 - 1, -1) };
             put_record(&mut self.buffer, 0, 0, &marker);
@@ -210,7 +210,7 @@ impl OpenBatch {
     }
 }
 
-fn put_record(buffer: &mut Vec<u8>, time_delta: i64, offset_delta: i64, message: &ExtendedMessage) {
+fn put_record(buffer: &mut Vec<u8>, time_delta: i64, offset_delta: i64, message: &Message) {
     let key = message.key.as_deref();
     let payload = message.payload.as_deref();
     let header_count = message.headers.len() as i64;

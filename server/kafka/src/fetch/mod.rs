@@ -14,7 +14,7 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::fetch_request::FetchPartition;
 use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
 use kafka_protocol::messages::{BrokerId, FetchRequest, FetchResponse};
-use sprawl_core::broker::log::{Isolation, LogBounds};
+use sprawl_core::broker::log::{BadEntry, Isolation, LogBounds, Message, Record};
 use sprawl_core::ids::{Offset, TopicName};
 use sprawl_server_service::ServiceError;
 use sprawl_server_service::access::quota::{ClientQuota, Reservation};
@@ -191,6 +191,7 @@ fn encode(
         return Ok(Vec::new());
     }
     let timestamps = timestamp_type(ctx, &position.topic);
+    let is_compacted = is_compacted(ctx, &position.topic);
     let capacity = read.records.iter().filter(|it| !it.is_pack()).map(|it| it.len()).sum();
     let compression = match ctx.kafka.fetch_compression(&position.topic) {
         Compression::Zstd if ctx.version < ZSTD_VERSION_MIN => Compression::None,
@@ -201,12 +202,29 @@ fn encode(
     for record in &read.records {
         if let Some(stored) = record.kafka_batch() {
             writer.push_stored(read.id, record, stored);
-        } else if let Some(message) = record.message()? {
+        } else if let Some(message) = kafka_message(record, is_compacted)? {
             let header = record.header();
             writer.push(header.offset, message.created.unwrap_or(header.time), &message);
         }
     }
     Ok(writer.finish_parts(read.next))
+}
+
+/// Decodes a message for a consumer. In a compacted topic, a published tombstone gets the null
+/// value by which Kafka clients recognize a deletion.
+pub(crate) fn kafka_message(
+    record: &Record,
+    is_compacted: bool,
+) -> Result<Option<Message>, BadEntry> {
+    let Some(mut message) = record.message()? else { return Ok(None) };
+    if is_compacted && message.is_tombstone() {
+        message.payload = None;
+    }
+    Ok(Some(message))
+}
+
+pub(crate) fn is_compacted(ctx: &RequestContext<'_>, topic: &TopicName) -> bool {
+    ctx.service.view().topics.get(topic).is_some_and(|found| found.config.compaction)
 }
 
 pub(crate) fn timestamp_type(ctx: &RequestContext<'_>, topic: &TopicName) -> TimestampType {
@@ -224,4 +242,37 @@ fn with_bounds(data: PartitionData, bounds: LogBounds) -> PartitionData {
 
 fn failed(error: ResponseError) -> PartitionData {
     PartitionData::default().with_error_code(error.code()).with_high_watermark(-1)
+}
+
+#[cfg(test)]
+mod tests {
+    use sprawl_core::broker::log::{Body, Header, Timing};
+    use sprawl_core::ids::{EntryIndex, Epoch, PartitionId};
+    use sprawl_core::time::WallTime;
+
+    use super::*;
+
+    fn value(message: &Message, is_compacted: bool) -> Option<Bytes> {
+        let header = Header {
+            epoch: Epoch(1),
+            index: EntryIndex(1),
+            offset: Offset(0),
+            time: WallTime(1),
+            is_message: true,
+            timing: Timing::default(),
+        };
+        let record = Record::seal(PartitionId(1), header, &Body::Message(message.clone()));
+        kafka_message(&record, is_compacted).expect("a valid entry").expect("a message").payload
+    }
+
+    #[test]
+    fn empty_value_becomes_null_only_for_a_published_tombstone_of_a_compacted_topic() {
+        let keyless = Message::published("a".parse().expect("a valid id"), Bytes::new());
+        let tombstone = Message { key: Some("k".into()), ..keyless.clone() };
+        let appended = Message { is_published: false, ..tombstone.clone() };
+        assert_eq!(value(&tombstone, true), None);
+        assert_eq!(value(&tombstone, false), Some(Bytes::new()));
+        assert_eq!(value(&keyless, true), Some(Bytes::new()));
+        assert_eq!(value(&appended, true), Some(Bytes::new()));
+    }
 }

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use sprawl_core::broker::command::Appended;
-use sprawl_core::broker::log::{ExtendedMessage, Pack};
+use sprawl_core::broker::log::{Message, Pack};
 use sprawl_core::broker::request::{LocalRequest, ProducerBatch};
 use sprawl_core::cluster::access::{Action, Operation};
 use sprawl_core::cluster::metadata::View;
@@ -45,13 +45,13 @@ impl ProduceTarget {
     }
 
     /// Returns the positions of the messages whose timestamps the topic does not accept.
-    pub(crate) fn untimely(&self, messages: &[ExtendedMessage]) -> impl Iterator<Item = usize> {
+    pub(crate) fn untimely(&self, messages: &[Message]) -> impl Iterator<Item = usize> {
         let times = messages.iter().enumerate().filter_map(|(at, one)| Some((at, one.created?)));
         times.filter(|(_, time)| !self.timestamps.contains(time)).map(|(at, _)| at)
     }
 
     /// Returns the positions of the messages that lack a key although the topic is compacted.
-    pub(crate) fn missing_keys(&self, messages: &[ExtendedMessage]) -> impl Iterator<Item = usize> {
+    pub(crate) fn missing_keys(&self, messages: &[Message]) -> impl Iterator<Item = usize> {
         let checked = if self.is_compacted { messages } else { &[] };
         checked.iter().enumerate().filter(|(_, one)| one.key.is_none()).map(|(index, _)| index)
     }
@@ -60,7 +60,7 @@ impl ProduceTarget {
 /// A record batch as a producer sent it.
 pub(crate) struct NewRecords {
     /// The decoded records. Empty if they are packed, and no check needs them.
-    pub(crate) messages: Vec<ExtendedMessage>,
+    pub(crate) messages: Vec<Message>,
     pack: Option<Pack>,
     summary: RecordsSummary,
     /// The size of the batch as it was sent. The buffer stays allocated until the append.
@@ -79,9 +79,8 @@ impl NewRecords {
     /// Returns the approximate memory that the decoded batch takes, in bytes.
     pub(crate) fn footprint(&self) -> usize {
         let header_bytes = size_of::<(String, Option<bytes::Bytes>)>();
-        let of = |one: &ExtendedMessage| {
-            size_of::<ExtendedMessage>() + one.headers.len() * header_bytes + one.bytes()
-        };
+        let of =
+            |one: &Message| size_of::<Message>() + one.headers.len() * header_bytes + one.bytes();
         let packed = self.pack.as_ref().map_or(0, |it| it.stored_bytes().max(self.sent_bytes));
         packed.max(self.messages.iter().map(of).sum())
     }

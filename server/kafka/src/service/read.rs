@@ -587,7 +587,7 @@ impl From<ServiceError> for ReadError {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use sprawl_core::broker::log::{Body, Draft, Envelope, Header, Timing};
+    use sprawl_core::broker::log::{Body, Header, Message, Timing};
     use sprawl_core::ids::{EntryIndex, Epoch};
 
     use super::*;
@@ -596,8 +596,6 @@ mod tests {
 
     fn first_record() -> Record {
         let id = "a".parse().expect("a valid id");
-        let envelope =
-            Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
         let header = Header {
             epoch: Epoch(1),
             index: EntryIndex(1),
@@ -606,7 +604,7 @@ mod tests {
             is_message: true,
             timing: Timing::default(),
         };
-        Record::seal(PARTITION, header, &Body::Message(Draft { envelope, payload: Bytes::new() }))
+        Record::seal(PARTITION, header, &Body::Message(Message::published(id, Bytes::new())))
     }
 
     /// Returns the progress of a fetch that has read the whole log, and waits for more bytes.

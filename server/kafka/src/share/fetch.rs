@@ -21,7 +21,7 @@ use super::session::{Acknowledgement, FINAL_EPOCH, INITIAL_EPOCH, PartitionKey, 
 use crate::codec::BatchWriter;
 use crate::context::{RequestContext, duration, millis, signed};
 use crate::error::{Scope, classify, code};
-use crate::fetch::{Reader, timestamp_type};
+use crate::fetch::{Reader, is_compacted, kafka_message, timestamp_type};
 use crate::groups::group_error;
 use crate::service::share_records::{ShareLimits, SharePartition};
 use crate::topic_ids::name_of;
@@ -260,8 +260,9 @@ fn encode(
     let capacity = messages.iter().map(|one| one.record.len()).sum();
     let writer = BatchWriter::new(first, timestamp_type(ctx, &partition.topic), capacity);
     let mut writer = writer.with_compression(ctx.kafka.fetch_compression(&partition.topic));
+    let is_compacted = is_compacted(ctx, &partition.topic);
     for Delivered { record, token, .. } in messages {
-        if let Some(message) = record.message()? {
+        if let Some(message) = kafka_message(record, is_compacted)? {
             writer.push(token.offset, message.created.unwrap_or(record.header().time), &message);
         }
     }

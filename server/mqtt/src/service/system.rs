@@ -135,13 +135,13 @@ impl Mqtt {
     }
 
     async fn store_event(&self, event: &MqttMessage) -> Result<(), ServiceError> {
-        let draft = event.to_draft(self.new_message_id());
+        let message = event.to_published(self.new_message_id());
         let attempt = || async {
             let topic = EVENTS_TOPIC.clone();
             let request = PublishRequest {
                 source: Source::NODE,
                 topic,
-                draft: draft.clone(),
+                message: message.clone(),
                 options: PublishOptions::default(),
             };
             response::published(

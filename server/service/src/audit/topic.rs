@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use sprawl_core::broker::log::{Draft, Envelope, PublishOptions, PublishRequest};
+use sprawl_core::broker::log::{Message, PublishOptions, PublishRequest};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::topic::{Routing, TopicConfig};
 use sprawl_core::ids::Source;
@@ -24,18 +24,12 @@ pub(super) async fn write_all(service: Service, mut destination: Destination) {
 }
 
 fn message(service: &Service, payload: Bytes) -> PublishRequest {
-    let envelope = Envelope {
-        id: service.generate_id().parse().expect("a generated id is valid"),
-        key: None,
-        sequence: None,
-        content_type: Some("application/json".into()),
-        headers: Vec::new(),
-    };
-    let draft = Draft { envelope, payload };
+    let id = service.generate_id().parse().expect("a generated id is valid");
+    let content_type = Some("application/json".to_owned());
     PublishRequest {
         source: Source::NODE,
         topic: audit_topic(),
-        draft,
+        message: Message { content_type, ..Message::published(id, payload) },
         options: PublishOptions::default(),
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
-use sprawl_core::broker::log::{Draft, Envelope, PublishOptions, PublishRequest};
+use sprawl_core::broker::log::{Message, PublishOptions, PublishRequest};
 use sprawl_core::broker::request::Request;
 use sprawl_core::ids::{Source, TopicName};
 use sprawl_core::insight::advice::AdviceChange;
@@ -121,19 +121,14 @@ async fn publish_all(service: Service, mut queue: Receiver<Bytes>, counters: Arc
 
 /// Returns whether the event was stored. All attempts use one id, so it is stored once.
 async fn publish(service: &Service, payload: Bytes) -> bool {
-    let id = service.generate_id();
+    let id = service.generate_id().parse().expect("a generated id is valid");
+    let content_type = Some("application/json".to_owned());
+    let message = Message { content_type, ..Message::published(id, payload) };
     for _ in 0..ATTEMPTS_MAX {
-        let envelope = Envelope {
-            id: id.parse().expect("a generated id is valid"),
-            key: None,
-            sequence: None,
-            content_type: Some("application/json".into()),
-            headers: Vec::new(),
-        };
         let request = Request::Publish(PublishRequest {
             source: Source::NODE,
             topic: topic_name(),
-            draft: Draft { envelope, payload: payload.clone() },
+            message: message.clone(),
             options: PublishOptions { ttl: Some(EVENT_TTL), ..PublishOptions::default() },
         });
         if response::published(service.request(request, Duration::ZERO).await).is_ok() {

@@ -5,18 +5,18 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use sprawl_core::broker::command::{AppendBatch, Appended, Command, PartitionCommand};
-use sprawl_core::broker::log::{ExtendedMessage, WriterSequence};
+use sprawl_core::broker::log::{AppendOptions, Message, WriterSequence};
 use sprawl_core::broker::origin_headers::remove_redrive_headers;
 use sprawl_core::broker::request::Request;
 use sprawl_core::cluster::access::Action;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{KafkaProducer, NUMBER_MAX, Offset, TopicName};
+use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
 
 use super::Messages;
 use super::admission::Permit;
-use super::publish::{check_metadata, parse_topic};
+use super::publish::{check_metadata, check_ttl, parse_topic};
 use crate::authorization::Need;
 use crate::quotas::Write;
 use crate::schemas::Incoming;
@@ -29,7 +29,9 @@ pub struct NewBatch {
     /// The number of the partition in its topic.
     pub partition: u32,
     /// The messages, in order.
-    pub messages: Vec<ExtendedMessage>,
+    pub messages: Vec<Message>,
+    /// The options of each message.
+    pub options: Vec<AppendOptions>,
     /// The writer, for fencing.
     pub writer: Option<WriterSequence>,
     /// The offset that the first message must get; otherwise the append fails.
@@ -45,12 +47,14 @@ impl Messages<'_> {
         _permit: &Permit,
         batch: NewBatch,
     ) -> Result<Appended, ServiceError> {
-        let NewBatch { topic, partition, mut messages, writer, expected_offset } = batch;
+        let NewBatch { topic, partition, mut messages, mut options, writer, expected_offset } =
+            batch;
         let topic = parse_topic(topic.as_str())?;
         self.service.access().authorize(caller, Need::Topics(Action::Publish, topic.as_str()))?;
         for (at, message) in messages.iter_mut().enumerate() {
             remove_redrive_headers(message.id.as_ref(), &mut message.headers);
-            check_message(message)
+            check_metadata(message)
+                .and_then(|()| check_ttl(options[at].ttl))
                 .map_err(|error| ServiceError::invalid(&format!("messages[{at}]"), error))?;
         }
         writer.iter().try_for_each(check_writer)?;
@@ -58,9 +62,12 @@ impl Messages<'_> {
         let expected_offset =
             expected_offset.map_err(|error| ServiceError::invalid("expected_offset", error))?;
 
+        if options.iter().all(|options| *options == AppendOptions::default()) {
+            options.clear();
+        }
         let source = caller.share_key();
         let mut batch =
-            AppendBatch { writer, expected_offset, ..AppendBatch::new(source, messages) };
+            AppendBatch { writer, expected_offset, options, ..AppendBatch::new(source, messages) };
         batch.validate_new().map_err(Refused::Append)?;
 
         let checks = self.service.schemas().schema_checks(Incoming::batch(&topic, &batch.messages));
@@ -73,6 +80,11 @@ impl Messages<'_> {
         }
 
         self.service.await_first_level().await;
+        // Nodes send no options to each other below this level.
+        let current = self.service.view().level;
+        if !batch.options.is_empty() && current < SAFE_DEFAULTS_LEVEL {
+            return Err(Refused::FeatureLevel { needed: SAFE_DEFAULTS_LEVEL, current }.into());
+        }
         let charge = self.service.quotas().charge_writes(
             caller,
             std::iter::once_with(|| Write::atomic(&topic, &batch.messages)),
@@ -97,12 +109,6 @@ impl Messages<'_> {
             self.service.request(Request::Command(command.into()), Duration::ZERO).await,
         )
     }
-}
-
-fn check_message(message: &ExtendedMessage) -> Result<(), ServiceError> {
-    let headers = message.headers.iter();
-    let headers = headers.map(|(name, value)| name.len() + value.as_ref().map_or(0, Bytes::len));
-    check_metadata(message.key.as_deref(), message.content_type.as_deref(), headers)
 }
 
 fn check_writer(writer: &WriterSequence) -> Result<(), ServiceError> {

@@ -5,6 +5,7 @@ pub mod append;
 pub mod consumer;
 pub mod delivery_settings;
 pub mod fetch;
+pub mod lanes;
 mod local_use;
 pub mod origin;
 mod prefetch;
@@ -20,18 +21,33 @@ pub mod subscriptions;
 pub(crate) mod tombstones;
 
 use self::admission::AdmissionGate;
+use self::lanes::NodeLanes;
 use crate::Service;
 
 /// The operations that publish, read and settle messages.
 #[derive(Clone, Copy, Debug)]
 pub struct Messages<'a> {
     service: &'a Service,
-    gate: &'a AdmissionGate,
+    state: &'a MessagesState,
+}
+
+/// The state of publishing.
+#[derive(Debug)]
+pub(crate) struct MessagesState {
+    gate: AdmissionGate,
+    lanes: NodeLanes,
+}
+
+impl MessagesState {
+    /// Creates the state, with an admission window of at most `window_bytes_max`.
+    pub(crate) fn new(window_bytes_max: usize) -> Self {
+        Self { gate: AdmissionGate::new(window_bytes_max), lanes: NodeLanes::default() }
+    }
 }
 
 impl<'a> Messages<'a> {
-    pub(crate) fn new(service: &'a Service, gate: &'a AdmissionGate) -> Self {
-        Self { service, gate }
+    pub(crate) fn new(service: &'a Service, state: &'a MessagesState) -> Self {
+        Self { service, state }
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sprawl_core::broker::log::{ExtendedMessage, Record};
+use sprawl_core::broker::log::{Message, Record};
 use sprawl_core::broker::origin_headers::{Origin, redriven_from};
 use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::cluster::topic::Routing;
@@ -114,7 +114,7 @@ impl RecencySearch {
     }
 
     /// Notes a message of a page, with its key and position.
-    pub fn observe(&mut self, key: &[u8], message: &ExtendedMessage, position: Origin) {
+    pub fn observe(&mut self, key: &[u8], message: &Message, position: Origin) {
         let (partition, offset) = redriven_from(message, &self.topic).unwrap_or(position);
         let is_new = (partition, offset) == position && offset >= self.first_end(partition);
         if (partition, offset) != position && self.by_key.contains_key(key) {
@@ -164,7 +164,7 @@ impl RecencySearch {
         &self,
         service: &Service,
         index: usize,
-        message: &ExtendedMessage,
+        message: &Message,
     ) -> Result<Recency, ServiceError> {
         let recency = self.messages[index].0;
         if recency != Recency::Newest {
@@ -177,8 +177,11 @@ impl RecencySearch {
         let record = page.records.first().filter(|record| record.header().offset == offset);
         let stored = record.map(Record::message).transpose()?.flatten();
         // The offset may belong to another message if the topic was created again.
-        let is_there =
-            stored.is_some_and(|it| it.key == message.key && it.payload == message.payload);
+        let is_there = stored.is_some_and(|it| {
+            // A sink's dead letter of a published tombstone has a null payload.
+            let are_tombstones = it.is_tombstone() && message.is_tombstone();
+            it.key == message.key && (it.payload == message.payload || are_tombstones)
+        });
         let has_grown = service.partition_count(topic) as usize != self.ends.len();
         Ok(if is_there && !has_grown { Recency::Newest } else { Recency::Unknown })
     }

@@ -15,10 +15,11 @@
 //! not stored, unless [`ServiceError::may_be_stored`] is true: a timeout ends only the wait, and
 //! does not take the message back from the shard.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sprawl_core::broker::log::{Draft, Envelope, PublishOptions, PublishRequest};
+use sprawl_core::broker::log::{Message, PublishOptions, PublishRequest};
 use sprawl_core::broker::origin_headers::remove_redrive_headers;
 use sprawl_core::broker::request::Request;
 use sprawl_core::broker::routing::BATCH_ITEMS_MAX;
@@ -29,6 +30,7 @@ use sprawl_server_formats::duration::{SPAN_MAX, parse_time};
 
 use super::Messages;
 use super::admission::Permit;
+use super::lanes::{ClientLane, NodeBatch, Unresolved};
 use crate::authorization::Need;
 use crate::quotas::Write;
 pub use crate::response::StoredAt;
@@ -78,22 +80,16 @@ pub struct NewMessage {
 }
 
 impl NewMessage {
-    /// Delays the message until `deliver_at`, an RFC 3339 time. A past time is no error, because a
-    /// retry of the publish may arrive after it.
+    /// Delays the message until `deliver_at`, as [`parse_delay`] does.
     pub fn scheduled(
         self,
         deliver_at: Option<&str>,
         service: &Service,
     ) -> Result<Self, ServiceError> {
-        let Some(text) = deliver_at else { return Ok(self) };
-        if !self.delay.is_zero() {
-            return Err(ServiceError::invalid("deliver_at", "cannot be used with delay"));
+        if deliver_at.is_none() {
+            return Ok(self);
         }
-        let due = parse_time(text).map_err(|error| ServiceError::invalid("deliver_at", error))?;
-        let delay = Duration::from_millis(due.0.saturating_sub(service.cluster_time().0));
-        if delay > SPAN_MAX {
-            return Err(ServiceError::invalid("deliver_at", "must be within 100 years"));
-        }
+        let delay = parse_delay(self.delay, deliver_at, service)?;
         if is_planted("scheduled-publish-drops-condition") {
             return Ok(Self { delay, expected_offset: None, ..self });
         }
@@ -104,6 +100,8 @@ impl NewMessage {
 /// A validated message with an id, attributed to the caller that prepared it.
 pub struct PreparedMessage {
     request: PublishRequest,
+    /// The batch in which this node has generated the id, if it has.
+    generated: Option<Arc<NodeBatch>>,
     /// The result of checking the payload against its topic's schema, once that is done.
     schema_check: Option<Result<(), Box<ServiceError>>>,
 }
@@ -124,7 +122,7 @@ impl Messages<'_> {
         if !is_planted("memory-refusal-follows-the-write") {
             self.service.memory().check_for_publish()?;
         }
-        let permit = self.gate.acquire(caller.share_key(), bytes);
+        let permit = self.state.gate.acquire(caller.share_key(), bytes);
         tokio::time::timeout(ADMISSION_WAIT_MAX, permit)
             .await
             .map_err(|_| ServiceError::AdmissionTimeout)
@@ -137,39 +135,44 @@ impl Messages<'_> {
         message: NewMessage,
     ) -> Result<PreparedMessage, ServiceError> {
         // The id exists before the first attempt, so a client can retry after an unknown outcome.
-        let id = message.id.unwrap_or_else(|| self.service.generate_id());
-        let mut envelope = Envelope {
-            id: id.parse().map_err(|error| ServiceError::invalid("id", error))?,
-            key: message.key,
-            sequence: parse_sequence(message.producer.as_deref(), message.sequence)?,
-            content_type: message.content_type,
-            headers: message.headers,
+        let (id, generated) = match message.id {
+            Some(id) => (id.parse().map_err(|error| ServiceError::invalid("id", error))?, None),
+            None => {
+                let (id, batch) = self.state.lanes.generate(self.service);
+                (id, Some(batch))
+            }
         };
-        remove_redrive_headers(Some(&envelope.id), &mut envelope.headers);
+        let sequence = parse_sequence(message.producer.as_deref(), message.sequence)?;
+        let mut headers = message.headers;
+        remove_redrive_headers(Some(&id), &mut headers);
 
         let expected = message.expected_offset.map(Offset::try_from).transpose();
-        let expiry = message_expiry(&envelope.headers);
+        let expiry = message_expiry(&headers);
         let options = PublishOptions {
             ttl: message.ttl.into_iter().chain(expiry).min(),
             delay: message.delay,
             priority: message.priority.map_or(Ok(Priority::NORMAL), parse_priority)?,
             expected: expected.map_err(|error| ServiceError::invalid("expected_offset", error))?,
             redrive: None,
+            lane: generated.as_deref().map(NodeBatch::lane_batch),
         };
 
         let topic = parse_topic(&message.topic)?;
         let source = self.publish_source(caller, &topic);
         self.service.access().authorize(caller, Need::Publish(&topic))?;
 
-        if options.ttl.is_some_and(|ttl| ttl.as_millis() == 0) {
-            let reason = "must be at least 1 ms; omit it to use the topic's ttl";
-            return Err(ServiceError::invalid("ttl", reason));
-        }
-        check_envelope(&envelope)?;
-        let draft = Draft { envelope, payload: message.payload };
-        self.service.mqtt().check_retained(caller, &topic, &draft)?;
-        let request = PublishRequest { source, topic, draft, options };
-        Ok(PreparedMessage { request, schema_check: None })
+        check_ttl(options.ttl)?;
+        let message = Message {
+            key: message.key.map(Bytes::from),
+            content_type: message.content_type,
+            headers: Message::text_headers(headers),
+            sequence,
+            ..Message::published(id, message.payload)
+        };
+        check_metadata(&message)?;
+        self.service.mqtt().check_retained(caller, &topic, &message)?;
+        let request = PublishRequest { source, topic, message, options };
+        Ok(PreparedMessage { request, generated, schema_check: None })
     }
 
     /// Returns the source of a publish that is about to be authorized. If its topic exists, nothing
@@ -215,7 +218,7 @@ impl Messages<'_> {
         if message.schema_check.is_none() {
             self.check_schemas(std::slice::from_mut(&mut message)).await;
         }
-        let PreparedMessage { mut request, schema_check } = message;
+        let PreparedMessage { mut request, generated, schema_check } = message;
         if let Some(Err(error)) = schema_check {
             return PublishOutcome { id, topic, result: Err(*error) };
         }
@@ -234,6 +237,8 @@ impl Messages<'_> {
         // enqueue the messages of a connection in order.
         let spans = self.service.trace_publishes(caller, std::slice::from_mut(&mut request));
         let tombstones = self.service.tombstones().tombstones_among(std::slice::from_ref(&request));
+        let mut unresolved = Unresolved::default();
+        unresolved.push(generated);
         let response = self.service.request(Request::Publish(request), Duration::ZERO).await;
         let mut result = response::published(response);
         if is_planted("memory-refusal-follows-the-write") {
@@ -244,6 +249,7 @@ impl Messages<'_> {
             .copy_tombstones(tombstones, std::slice::from_mut(&mut result))
             .await;
         spans.end(std::slice::from_ref(&result));
+        unresolved.resolve(result.as_ref().err().into_iter());
 
         // The charge is refunded only if the message was certainly not stored.
         self.service.quotas().settle_writes(charge, [result.as_ref().err()]);
@@ -266,17 +272,20 @@ impl Messages<'_> {
         let count = messages.len();
         let mut checked = Vec::with_capacity(count);
         let mut items = Vec::with_capacity(count);
+        let mut unresolved = Unresolved::default();
         for message in messages {
             let names = message.id_and_topic();
             let rejection = message.schema_check.and_then(Result::err);
             if rejection.is_none() {
                 items.push(message.request);
+                unresolved.push(message.generated);
             }
             checked.push((names, rejection));
         }
 
-        let mut results =
-            self.service.quotas().submit_within_quota(caller, items).await?.into_iter();
+        let results = self.service.quotas().submit_within_quota(caller, items).await;
+        unresolved.resolve(results.iter().flatten().filter_map(|result| result.as_ref().err()));
+        let mut results = results?.into_iter();
         let outcomes = checked.into_iter().map(|((id, topic), rejection)| {
             let result = match rejection {
                 Some(error) => Err(*error),
@@ -289,6 +298,14 @@ impl Messages<'_> {
 }
 
 impl PreparedMessage {
+    /// Adds the message to a batch of a client's lane, if that lane's writer has generated its id.
+    pub fn in_lane(mut self, lane: Option<&ClientLane>) -> Self {
+        if self.generated.is_none() {
+            self.request.options.lane = lane.and_then(|lane| lane.batch_of(self.request.id()));
+        }
+        self
+    }
+
     /// Exempts a message that only marks a deletion from its topic's schema.
     pub fn into_tombstone(self) -> Self {
         Self { schema_check: Some(Ok(())), ..self }
@@ -300,7 +317,7 @@ impl PreparedMessage {
     }
 
     fn id_and_topic(&self) -> (MessageId, TopicName) {
-        (self.request.draft.envelope.id.clone(), self.request.topic.clone())
+        (self.request.id().clone(), self.request.topic.clone())
     }
 }
 
@@ -327,6 +344,33 @@ pub fn parse_sequence(
     }
 }
 
+/// Returns the delay of a message that gives either `delay` or `deliver_at`, an RFC 3339 time. A
+/// past time is no error, because a retry may arrive after it.
+pub fn parse_delay(
+    delay: Duration,
+    deliver_at: Option<&str>,
+    service: &Service,
+) -> Result<Duration, ServiceError> {
+    let Some(text) = deliver_at else { return Ok(delay) };
+    if !delay.is_zero() {
+        return Err(ServiceError::invalid("deliver_at", "cannot be used with delay"));
+    }
+    let due = parse_time(text).map_err(|error| ServiceError::invalid("deliver_at", error))?;
+    let delay = Duration::from_millis(due.0.saturating_sub(service.cluster_time().0));
+    if delay > SPAN_MAX {
+        return Err(ServiceError::invalid("deliver_at", "must be within 100 years"));
+    }
+    Ok(delay)
+}
+
+pub(super) fn check_ttl(ttl: Option<Duration>) -> Result<(), ServiceError> {
+    if ttl.is_some_and(|ttl| ttl.as_millis() == 0) {
+        let reason = "must be at least 1 ms; omit it to use the topic's ttl";
+        return Err(ServiceError::invalid("ttl", reason));
+    }
+    Ok(())
+}
+
 /// Validates a priority.
 pub fn parse_priority(number: u64) -> Result<Priority, ServiceError> {
     let priority = u8::try_from(number).ok().and_then(Priority::new);
@@ -344,25 +388,16 @@ pub fn parse_topic(name: &str) -> Result<TopicName, ServiceError> {
     Ok(topic)
 }
 
-fn check_envelope(envelope: &Envelope) -> Result<(), ServiceError> {
-    let headers = envelope.headers.iter().map(|(name, value)| name.len() + value.len());
-    let key = envelope.key.as_deref().map(str::as_bytes);
-    check_metadata(key, envelope.content_type.as_deref(), headers)
-}
-
-/// Checks the limits on a message's metadata. `headers` yields the size of each header.
-pub(crate) fn check_metadata(
-    key: Option<&[u8]>,
-    content_type: Option<&str>,
-    headers: impl ExactSizeIterator<Item = usize>,
-) -> Result<(), ServiceError> {
+/// Checks the limits on a message's key, content type and headers.
+pub(crate) fn check_metadata(message: &Message) -> Result<(), ServiceError> {
+    let Message { key, content_type, headers, .. } = message;
     let too_long = |field, max: usize| {
         Err(ServiceError::invalid(field, format!("must not be longer than {max} bytes")))
     };
-    if key.is_some_and(|key| key.len() > KEY_BYTES_MAX) {
+    if key.as_ref().is_some_and(|key| key.len() > KEY_BYTES_MAX) {
         return too_long("key", KEY_BYTES_MAX);
     }
-    if content_type.is_some_and(|kind| kind.len() > CONTENT_TYPE_BYTES_MAX) {
+    if content_type.as_ref().is_some_and(|kind| kind.len() > CONTENT_TYPE_BYTES_MAX) {
         return too_long("content_type", CONTENT_TYPE_BYTES_MAX);
     }
     if headers.len() > HEADERS_MAX {
@@ -371,7 +406,9 @@ pub(crate) fn check_metadata(
             format!("a message can have at most {HEADERS_MAX} headers"),
         ));
     }
-    if headers.sum::<usize>() > HEADERS_BYTES_MAX {
+    let sizes =
+        headers.iter().map(|(name, value)| name.len() + value.as_ref().map_or(0, Bytes::len));
+    if sizes.sum::<usize>() > HEADERS_BYTES_MAX {
         return too_long("headers", HEADERS_BYTES_MAX);
     }
     Ok(())

@@ -6,8 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use sprawl_core::broker::command::AppendBatch;
 use sprawl_core::broker::log::{
-    Body, Draft, Envelope, ExtendedMessage, PublishOptions, PublishRequest, Record,
-    RedriveConditions,
+    AppendOptions, Message, PublishOptions, PublishRequest, Record, RedriveConditions,
 };
 use sprawl_core::broker::origin_headers::{
     ORIGIN_PARTITION, ORIGIN_TOPIC, ORIGIN_TTL, Origin, REDRIVEN_CONNECTOR, REDRIVEN_SUBSCRIPTION,
@@ -383,14 +382,14 @@ impl Redrives<'_> {
                  '{topic}'; create it again, or redrive to all consumers"
             ))
         };
-        let recipient = if let Some(name) = header(&message, REDRIVEN_SUBSCRIPTION) {
+        let recipient = if let Some(name) = header(message, REDRIVEN_SUBSCRIPTION) {
             let id = name.parse::<SubscriptionId>().ok();
             let subscription = id.and_then(|id| view.subscriptions.get(&id));
             if !subscription.is_some_and(|it| it.matched.contains(topic)) {
                 return Err(gone(format!("subscription '{name}'")));
             }
             name.to_owned()
-        } else if let Some(name) = header(&message, REDRIVEN_CONNECTOR) {
+        } else if let Some(name) = header(message, REDRIVEN_CONNECTOR) {
             if !connector_topic(name).is_ok_and(|log| view.topics.contains_key(&log)) {
                 return Err(gone(format!("connector '{name}'")));
             }
@@ -440,7 +439,7 @@ impl Redrives<'_> {
             let Some(index) = step.search else { continue };
             let search = &searches[step.request.topic()];
             let message = step.request.message();
-            if search.verify(self.service, index, &message).await? == Recency::Unknown {
+            if search.verify(self.service, index, message).await? == Recency::Unknown {
                 step.kept = Some(KeepReason::Unverified);
                 step.search = None;
             }
@@ -530,7 +529,7 @@ impl Redrives<'_> {
         };
         for _ in 0..CATCH_UPS_MAX {
             let searched = Some(search.advance(self.service, number, end).await?);
-            match search.verify(self.service, index, &message).await? {
+            match search.verify(self.service, index, message).await? {
                 Recency::Newest => {}
                 Recency::Outdated => return Ok(false),
                 Recency::Unknown => break,
@@ -640,7 +639,7 @@ enum KeepReason {
 #[derive(Clone)]
 enum RepublishRequest {
     Published(PublishRequest),
-    /// An extended message, which returns to its partition.
+    /// A message that was not published, which returns to its partition.
     Appended(TopicName, u32, AppendBatch),
 }
 
@@ -648,14 +647,14 @@ impl RepublishRequest {
     /// Returns the key and the origin of a keyed message. An unknown origin is in no partition.
     fn origin(&self) -> Option<(Bytes, Origin)> {
         let message = self.message();
-        let origin = redriven_from(&message, self.topic()).unwrap_or((u32::MAX, Offset(0)));
-        Some((message.key?, origin))
+        let origin = redriven_from(message, self.topic()).unwrap_or((u32::MAX, Offset(0)));
+        Some((message.key.clone()?, origin))
     }
 
-    fn message(&self) -> ExtendedMessage {
+    fn message(&self) -> &Message {
         match self {
-            Self::Published(request) => request.draft.clone().into(),
-            Self::Appended(.., batch) => batch.messages[0].clone(),
+            Self::Published(request) => &request.message,
+            Self::Appended(.., batch) => &batch.messages[0],
         }
     }
 
@@ -667,10 +666,11 @@ impl RepublishRequest {
     }
 
     fn add_header(&mut self, name: String, value: String) {
-        match self {
-            Self::Published(request) => request.draft.envelope.headers.push((name, value)),
-            Self::Appended(.., batch) => batch.messages[0].headers.push((name, Some(value.into()))),
-        }
+        let message = match self {
+            Self::Published(request) => &mut request.message,
+            Self::Appended(.., batch) => &mut batch.messages[0],
+        };
+        message.headers.push((name, Some(value.into())));
     }
 
     fn write(&self) -> Write {
@@ -681,10 +681,7 @@ impl RepublishRequest {
     }
 
     fn incoming(&self) -> Incoming<'_> {
-        match self {
-            Self::Published(request) => Incoming::published(request),
-            Self::Appended(topic, _, batch) => Incoming::appended(topic, &batch.messages[0]),
-        }
+        Incoming::new(self.topic(), self.message())
     }
 
     fn topic(&self) -> &TopicName {
@@ -713,24 +710,20 @@ fn restore_original(
     let origin = origin.filter(|topic| !topic.is_system() || is_dead_letter_topic(topic));
     let origin = origin.ok_or_else(not_dead)?;
     let from = first_position(&message, &origin);
-    let id = derived_id(topic, partition, record);
-    let Body::Message(Draft { mut envelope, payload }) = record.body()? else {
-        let number = header(&message, ORIGIN_PARTITION).and_then(|number| number.parse().ok());
-        let number = number.ok_or_else(not_dead)?;
-        restore_headers(&mut message.headers, from.map(|text| Some(text.into())));
-        let messages = vec![ExtendedMessage { id: Some(id), ..message }];
-        let batch = AppendBatch::new(source, messages);
-        return Ok(RepublishRequest::Appended(origin, number, batch));
-    };
+    let number = header(&message, ORIGIN_PARTITION).and_then(|number| number.parse().ok());
     let ttl = header(&message, ORIGIN_TTL).and_then(|ttl| duration::parse(ttl).ok());
-    let options = PublishOptions {
-        ttl: ttl.filter(|ttl| ttl.as_millis() > 0),
-        priority: record.header().timing.priority,
-        ..PublishOptions::default()
-    };
-    restore_headers(&mut envelope.headers, from);
-    let draft = Draft { envelope: Envelope { id, sequence: None, ..envelope }, payload };
-    Ok(RepublishRequest::Published(PublishRequest { source, topic: origin, draft, options }))
+    restore_headers(&mut message.headers, from.map(|text| Some(text.into())));
+    message.id = Some(derived_id(topic, partition, record));
+    message.sequence = None;
+    let ttl = ttl.filter(|ttl| ttl.as_millis() > 0);
+    let priority = record.header().timing.priority;
+    if !message.is_published {
+        let options = vec![AppendOptions { ttl, priority, ..AppendOptions::default() }];
+        let batch = AppendBatch { options, ..AppendBatch::new(source, vec![message]) };
+        return Ok(RepublishRequest::Appended(origin, number.ok_or_else(not_dead)?, batch));
+    }
+    let options = PublishOptions { ttl, priority, ..PublishOptions::default() };
+    Ok(RepublishRequest::Published(PublishRequest { source, topic: origin, message, options }))
 }
 
 /// Derives an id from a dead letter's position, so that a retried redrive is deduplicated.
@@ -742,7 +735,7 @@ fn derived_id(topic: &TopicName, partition: u32, record: &Record) -> MessageId {
 
 #[cfg(test)]
 mod tests {
-    use sprawl_core::broker::log::{Header, Timing};
+    use sprawl_core::broker::log::{Body, Header, Timing};
     use sprawl_core::ids::{EntryIndex, Epoch, PartitionId, Priority};
     use sprawl_core::time::WallTime;
 
@@ -750,13 +743,12 @@ mod tests {
 
     #[test]
     fn a_redrive_restores_the_attributes_of_the_original() {
-        let pairs = |all: &[(&str, &str)]| -> Vec<(String, String)> {
-            all.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect()
+        let pairs = |all: &[(&str, &str)]| {
+            let owned = all.iter().map(|&(name, value)| (name.to_owned(), value.to_owned()));
+            Message::text_headers(owned)
         };
-        let envelope = Envelope {
-            id: "dead-1".parse().expect("an id"),
-            key: Some("k".to_owned()),
-            sequence: None,
+        let letter = Message {
+            key: Some("k".into()),
             content_type: Some("text/plain".to_owned()),
             headers: pairs(&[
                 ("Region", "eu"),
@@ -764,6 +756,7 @@ mod tests {
                 (ORIGIN_TTL, "90000ms"),
                 ("Sprawl-Dead-Sequence", "7"),
             ]),
+            ..Message::published("dead-1".parse().expect("an id"), Bytes::new())
         };
         let priority = Priority::new(9).expect("a priority");
         let timing = Timing { priority, ..Timing::default() };
@@ -775,8 +768,7 @@ mod tests {
             is_message: true,
             timing,
         };
-        let draft = Draft { envelope: envelope.clone(), payload: Bytes::new() };
-        let record = Record::seal(PartitionId(1), header, &Body::Message(draft));
+        let record = Record::seal(PartitionId(1), header, &Body::Message(letter.clone()));
         let topic = "_dead.mail".parse().expect("a name");
         let Ok(RepublishRequest::Published(back)) = restore_original(Source(1), &topic, 0, &record)
         else {
@@ -785,7 +777,7 @@ mod tests {
         let ttl = Some(Duration::from_secs(90));
         assert_eq!(back.options, PublishOptions { ttl, priority, ..PublishOptions::default() });
         let headers = pairs(&[("Region", "eu"), ("Sprawl-Redriven-Sequence", "7")]);
-        let id = back.draft.envelope.id.clone();
-        assert_eq!(back.draft.envelope, Envelope { id, headers, ..envelope });
+        let id = Some(back.id().clone());
+        assert_eq!(back.message, Message { id, headers, ..letter });
     }
 }

@@ -11,7 +11,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use sprawl_core::broker::command::{
     AppendBatch, CommandResponse, PartitionContents, RangeResponse,
 };
-use sprawl_core::broker::log::{AppendOptions, ExtendedMessage, PublishRequest, TombstoneCopy};
+use sprawl_core::broker::log::{AppendOptions, Message, PublishRequest, TombstoneCopy};
 use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::broker::tombstone_copies::may_need_copies;
 use sprawl_core::cluster::metadata::View;
@@ -56,7 +56,7 @@ pub(crate) struct Tombstone {
     index: usize,
     topic: TopicName,
     source: Source,
-    copy: ExtendedMessage,
+    copy: Message,
 }
 
 /// A tombstone with the partition and offset at which it is stored.
@@ -87,7 +87,7 @@ impl<'a> Tombstones<'a> {
     pub(crate) fn tombstones_among(self, publishes: &[PublishRequest]) -> Vec<Tombstone> {
         let mut tombstones = Vec::new();
         for (index, publish) in publishes.iter().enumerate() {
-            if !publish.draft.payload.is_empty() {
+            if !publish.message.is_tombstone() {
                 continue;
             }
             let view = self.service.view();
@@ -180,7 +180,8 @@ impl<'a> Tombstones<'a> {
                     // The id makes a retry of the append a duplicate.
                     copy.id = Some(self.service.generate_id().parse().expect("a valid id"));
                     batch.messages.push(copy);
-                    batch.options.push(AppendOptions { ttl: None, tombstone_copy: Some(kind) });
+                    let tombstone_copy = Some(kind);
+                    batch.options.push(AppendOptions { tombstone_copy, ..Default::default() });
                 }
                 self.service.messages().submit_append(topic.clone(), partition, batch).await?;
             }

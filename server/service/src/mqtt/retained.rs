@@ -1,6 +1,6 @@
 //! Retained messages for other protocols: reading one, and refusing one in the wrong topic.
 
-use sprawl_core::broker::log::Draft;
+use sprawl_core::broker::log::Message;
 use sprawl_core::cluster::access::Action;
 use sprawl_core::ids::TopicName;
 use sprawl_core::mqtt_topic::{has_retain_flag, is_well_formed};
@@ -86,13 +86,13 @@ impl MqttStore<'_> {
         self,
         caller: &Caller,
         topic: &TopicName,
-        draft: &Draft,
+        message: &Message,
     ) -> Result<(), ServiceError> {
-        let is_retained = has_retain_flag(&draft.envelope.headers) && !draft.payload.is_empty();
+        let is_retained = has_retain_flag(&message.headers) && !message.payload_bytes().is_empty();
         if !is_retained || self.is_mqtt_topic(topic) != Some(true) {
             return Ok(());
         }
-        let key = draft.envelope.key.as_deref().unwrap_or_default();
+        let key = message.text_key().unwrap_or_default();
         if !is_well_formed(key) {
             let reason = "an MQTT topic name must not contain control characters or noncharacters";
             return Err(ServiceError::invalid("key", reason));

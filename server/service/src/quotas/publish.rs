@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sprawl_core::broker::log::{Draft, Envelope, ExtendedMessage, PublishRequest};
+use sprawl_core::broker::log::{Message, PublishRequest};
 use sprawl_core::ids::TopicName;
 
 use super::Quotas;
@@ -18,8 +18,6 @@ use crate::{Caller, ServiceError};
 /// The limits that can reject a write.
 const WRITE_LIMITS: [Limit; 4] =
     [Limit::PublishMessages, Limit::PublishBytes, Limit::Topics, Limit::StoredBytes];
-/// The bytes that a header counts in addition to its name and value, as in an append.
-const HEADER_BYTES: usize = 4;
 
 /// A publish or an append, as the quotas see it.
 pub struct Write {
@@ -30,17 +28,12 @@ pub struct Write {
 
 impl Write {
     pub(crate) fn publish(request: &PublishRequest) -> Self {
-        let Draft { envelope, payload } = &request.draft;
-        let Envelope { id, key, content_type, headers, .. } = envelope;
-        let texts: usize = [key, content_type].into_iter().flatten().map(String::len).sum();
-        let headers = headers.iter().map(|(name, value)| name.len() + value.len() + HEADER_BYTES);
-        let bytes = (id.as_str().len() + texts + headers.sum::<usize>() + payload.len()) as u64;
-        Self { topic: request.topic.clone(), cost: Cost { messages: 1, bytes }, may_create: true }
+        Self { may_create: true, ..Self::sized(&request.topic, 1, request.message.bytes()) }
     }
 
     /// Describes an atomic batch.
-    pub fn atomic(topic: &TopicName, messages: &[ExtendedMessage]) -> Self {
-        Self::sized(topic, messages.len(), messages.iter().map(ExtendedMessage::bytes).sum())
+    pub fn atomic(topic: &TopicName, messages: &[Message]) -> Self {
+        Self::sized(topic, messages.len(), messages.iter().map(Message::bytes).sum())
     }
 
     /// Describes an atomic batch by its number of messages and their size.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use serde_json::value::RawValue;
-use sprawl_core::broker::log::{ExtendedMessage, Record};
+use sprawl_core::broker::log::{Message, Record};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
 use sprawl_schemas::wire::schema_id;
@@ -30,7 +30,7 @@ pub struct DecodedPayload {
 /// A message whose payload names a schema, in its prefix or in a header.
 pub struct EncodedPayload {
     topic: TopicName,
-    message: ExtendedMessage,
+    message: Message,
 }
 
 impl EncodedPayload {

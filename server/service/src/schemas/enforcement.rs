@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use sprawl_core::broker::log::{ExtendedMessage, PublishRequest};
+use sprawl_core::broker::log::{Message, PublishRequest};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
 use sprawl_schemas::wire::schema_id;
@@ -14,7 +14,7 @@ use sprawl_schemas::{Format, Schema};
 use super::Schemas;
 use super::cache::{DecodeError, SchemaCache};
 use super::error::RegistryError;
-use super::guid::{VALUE_SCHEMA_HEADER, with_schema_id};
+use super::guid::with_schema_id;
 use super::ownership::MessagePart;
 use super::requirement::required_subject;
 use super::runner::Lane;
@@ -31,27 +31,20 @@ const REASON_BYTES_MAX: usize = 1_024;
 pub struct Incoming<'a> {
     topic: &'a TopicName,
     payload: Option<&'a Bytes>,
-    has_key: bool,
+    is_tombstone: bool,
     schema_header: Option<&'a [u8]>,
 }
 
 impl<'a> Incoming<'a> {
     pub(crate) fn published(request: &'a PublishRequest) -> Self {
-        let envelope = &request.draft.envelope;
-        let header = envelope.headers.iter().rfind(|(name, _)| name == VALUE_SCHEMA_HEADER);
-        Self {
-            topic: &request.topic,
-            payload: Some(&request.draft.payload),
-            has_key: envelope.key.is_some(),
-            schema_header: header.map(|(_, value)| value.as_bytes()),
-        }
+        Self::new(&request.topic, &request.message)
     }
 
-    pub(crate) fn appended(topic: &'a TopicName, message: &'a ExtendedMessage) -> Self {
+    pub(crate) fn new(topic: &'a TopicName, message: &'a Message) -> Self {
         Self {
             topic,
             payload: message.payload.as_ref(),
-            has_key: message.key.is_some(),
+            is_tombstone: message.is_tombstone(),
             schema_header: MessagePart::Value.header(message).map(|value| &value[..]),
         }
     }
@@ -59,15 +52,15 @@ impl<'a> Incoming<'a> {
     /// Returns the messages of an atomic batch, with their positions.
     pub fn batch(
         topic: &'a TopicName,
-        messages: &'a [ExtendedMessage],
+        messages: &'a [Message],
     ) -> impl Iterator<Item = (usize, Self)> {
-        messages.iter().map(move |message| Self::appended(topic, message)).enumerate()
+        messages.iter().map(move |message| Self::new(topic, message)).enumerate()
     }
 
     /// Returns the payload, unless the message is a tombstone.
     fn checked_payload(&self, view: &View) -> Option<&'a Bytes> {
         let is_compacted = || view.topics.get(self.topic).is_some_and(|one| one.config.compaction);
-        self.payload.filter(|payload| !(payload.is_empty() && self.has_key && is_compacted()))
+        self.payload.filter(|_| !(self.is_tombstone && is_compacted()))
     }
 }
 

@@ -14,7 +14,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::Message;
 use sprawl_core::broker::origin_headers::{header, origin_topics};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::topic::DEAD_LETTERS;
@@ -49,7 +49,7 @@ pub enum MessagePart {
 
 impl MessagePart {
     /// Returns whether this part of a message has a schema header, or starts like the wire format.
-    pub fn may_name_schema(self, message: &ExtendedMessage) -> bool {
+    pub fn may_name_schema(self, message: &Message) -> bool {
         let bytes = self.bytes(message);
         bytes.is_some_and(|bytes| schema_id(bytes).is_some() || self.header(message).is_some())
     }
@@ -63,7 +63,7 @@ impl MessagePart {
     }
 
     /// Returns the header that names this part's schema. As for deserializers, the last one counts.
-    pub(super) fn header(self, message: &ExtendedMessage) -> Option<&Bytes> {
+    pub(super) fn header(self, message: &Message) -> Option<&Bytes> {
         let wanted = match self {
             Self::Key => KEY_SCHEMA_HEADER,
             Self::Value => VALUE_SCHEMA_HEADER,
@@ -71,7 +71,7 @@ impl MessagePart {
         message.headers.iter().rfind(|(name, _)| name == wanted)?.1.as_ref()
     }
 
-    fn bytes(self, message: &ExtendedMessage) -> Option<&Bytes> {
+    fn bytes(self, message: &Message) -> Option<&Bytes> {
         match self {
             Self::Key => message.key.as_ref(),
             Self::Value => message.payload.as_ref(),
@@ -94,7 +94,7 @@ impl SchemaCache {
         &self,
         view: &View,
         topic: &TopicName,
-        message: &ExtendedMessage,
+        message: &Message,
         part: MessagePart,
     ) -> Result<Option<Bytes>, DecodeError> {
         let Some(bytes) = part.bytes(message) else { return Ok(None) };
@@ -146,7 +146,7 @@ impl Subjects<'_> {
     }
 
     /// Follows a message back through the topics in which it may have been stored before.
-    fn include_inherited(&self, topic: &TopicName, message: &ExtendedMessage) -> bool {
+    fn include_inherited(&self, topic: &TopicName, message: &Message) -> bool {
         let mut unvisited: Vec<TopicName> = origin_topics(message).collect();
         let copied_from = KAFKA_ORIGIN_HEADERS.iter().filter_map(|name| header(message, name));
         unvisited.extend(copied_from.filter_map(|name| TopicName::parse_any(name).ok()));

@@ -1,7 +1,7 @@
 //! Tests of the registry's rules, on a view without a node.
 
 use bytes::Bytes;
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::Message;
 use sprawl_core::cluster::metadata::{View, former_name_setting};
 use sprawl_core::ids::TopicName;
 use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
@@ -307,11 +307,11 @@ fn prefix_counts_only_for_a_schema_of_the_topic() {
             let bytes = Some(Bytes::from(vec![0, 0, 0, 0, *id]));
             let headers =
                 header.iter().map(|(name, value)| (name.to_string(), Some((*value).into())));
-            let message = ExtendedMessage {
+            let message = Message {
                 key: bytes.clone(),
                 payload: bytes,
                 headers: headers.collect(),
-                ..ExtendedMessage::default()
+                ..Message::default()
             };
             fixture.cache.wire_format(&fixture.view, &topic(name), &message, part).is_ok()
         };

@@ -9,7 +9,7 @@ mod publish;
 use opentelemetry::trace::{Link, SpanBuilder, SpanKind, TraceContextExt as _};
 use opentelemetry::{Context, KeyValue};
 use opentelemetry_sdk::trace::SdkTracer;
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::Message;
 use sprawl_core::ids::{MessageId, Offset, TopicName};
 
 use crate::telemetry::context::TraceHeaders;
@@ -135,7 +135,7 @@ fn own_context(headers: TraceHeaders<'_>) -> Option<(&[u8], Context)> {
     headers.parent.zip(headers.context())
 }
 
-fn header_pairs(message: &ExtendedMessage) -> impl Iterator<Item = (&str, &[u8])> {
+fn header_pairs(message: &Message) -> impl Iterator<Item = (&str, &[u8])> {
     let headers = message.headers.iter();
     headers.map(|(name, value)| (name.as_str(), value.as_deref().unwrap_or_default()))
 }

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use opentelemetry::KeyValue;
 use opentelemetry::trace::{Span as _, SpanKind, Status, TraceContextExt as _};
 use sprawl_core::broker::command::{APPEND_BATCH_BYTES_MAX, Appended};
-use sprawl_core::broker::log::{Draft, Envelope, ExtendedMessage, PublishRequest};
+use sprawl_core::broker::log::{Message, PublishRequest};
 use sprawl_core::broker::request::target_of;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{DiskId, Offset, PartitionId, TopicName};
@@ -52,18 +52,16 @@ impl Service {
     ) -> PublishSpans {
         let Some(mut write) = self.begin_write(caller) else { return PublishSpans(None) };
         let view = self.view();
-        let bytes = items.iter().map(|item| draft_bytes(&item.draft)).sum();
+        let bytes = items.iter().map(|item| item.message.bytes()).sum();
         write.room =
             if items.len() == 1 { usize::MAX } else { BATCH_BYTES_MAX.saturating_sub(bytes) };
         for (at, item) in items.iter_mut().enumerate() {
-            let Envelope { id, headers, .. } = &item.draft.envelope;
-            let pairs = || headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
-            let found = TraceHeaders::find(pairs());
+            let found = TraceHeaders::find(header_pairs(&item.message));
             let Some(span) = write.add(&item.topic, found) else { continue };
-            write.batch.spans[span].set_id(Some(id));
+            write.batch.spans[span].set_id(Some(item.id()));
             write.messages.push((at, span, leader(&view, target_of(&view, item))));
-            let added = write.headers_to_add(span, found, pairs());
-            item.draft.envelope.headers.extend(added);
+            let added = write.headers_to_add(span, found, header_pairs(&item.message));
+            item.message.headers.extend(Message::text_headers(added));
         }
         PublishSpans(Some(write))
     }
@@ -74,10 +72,10 @@ impl Service {
         caller: &Caller,
         topic: &TopicName,
         partition: u32,
-        messages: &mut [ExtendedMessage],
+        messages: &mut [Message],
     ) -> PublishSpans {
         let Some(mut write) = self.begin_write(caller) else { return PublishSpans(None) };
-        let bytes = messages.iter().map(ExtendedMessage::bytes).sum();
+        let bytes = messages.iter().map(Message::bytes).sum();
         write.room = APPEND_BATCH_BYTES_MAX.saturating_sub(bytes);
         write.partition = partition;
         let leader = self.view().partition_number(topic, partition).map(|found| found.leader);
@@ -86,8 +84,8 @@ impl Service {
             let Some(span) = write.add(topic, found) else { continue };
             write.batch.spans[span].set_id(message.id.as_ref());
             write.messages.push((at, span, leader));
-            let added = write.headers_to_add(span, found, header_pairs(message)).into_iter();
-            message.headers.extend(added.map(|(name, value)| (name, Some(value.into()))));
+            let added = write.headers_to_add(span, found, header_pairs(message));
+            message.headers.extend(Message::text_headers(added));
         }
         PublishSpans(Some(write))
     }
@@ -98,7 +96,7 @@ impl Service {
         &self,
         caller: &Caller,
         partition: PartitionId,
-        messages: &[ExtendedMessage],
+        messages: &[Message],
     ) -> PublishSpans {
         let Some(mut write) = self.begin_write(caller) else { return PublishSpans(None) };
         let view = self.view();
@@ -258,11 +256,4 @@ fn error_type(kind: ErrorKind) -> KeyValue {
 
 fn leader(view: &View, partition: Option<PartitionId>) -> Option<DiskId> {
     Some(view.partitions.get(&partition?)?.leader)
-}
-
-/// Returns the size of the parts of a message that can be large, in bytes.
-fn draft_bytes(Draft { envelope, payload }: &Draft) -> usize {
-    let headers = envelope.headers.iter();
-    let headers = headers.map(|(name, value)| name.len() + value.len() + HEADER_OVERHEAD_BYTES);
-    payload.len() + envelope.key.as_ref().map_or(0, String::len) + headers.sum::<usize>()
 }

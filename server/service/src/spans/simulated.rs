@@ -1,7 +1,7 @@
 //! The hooks of `spans` in the simulator, which has no OpenTelemetry SDK: traces are always off.
 
 use sprawl_core::broker::command::Appended;
-use sprawl_core::broker::log::{ExtendedMessage, PublishRequest, Record};
+use sprawl_core::broker::log::{Message, PublishRequest, Record};
 use sprawl_core::broker::request::Delivered;
 use sprawl_core::ids::{PartitionId, SubscriptionId, TopicName};
 
@@ -28,7 +28,7 @@ impl Service {
         _: &Caller,
         _: &TopicName,
         _: u32,
-        _: &mut [ExtendedMessage],
+        _: &mut [Message],
     ) -> PublishSpans {
         PublishSpans
     }
@@ -39,7 +39,7 @@ impl Service {
     }
 
     /// Starts no span.
-    pub fn trace_produce(&self, _: &Caller, _: PartitionId, _: &[ExtendedMessage]) -> PublishSpans {
+    pub fn trace_produce(&self, _: &Caller, _: PartitionId, _: &[Message]) -> PublishSpans {
         PublishSpans
     }
 

@@ -6,6 +6,7 @@ mod dead_letter_route;
 mod names;
 mod reset;
 pub mod resize;
+pub mod routes;
 pub mod topic_change;
 pub mod topic_settings;
 

@@ -1,6 +1,6 @@
 //! The branches of unions pass through every clause, and computations see only their values.
 
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::Message;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::Offset;
 use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
@@ -27,10 +27,10 @@ fn run_over(sql: &str, messages: &[(&str, Option<(&str, &'static str)>)]) -> Str
     let mut run = QueryRun::once(query(sql).plan, Vec::new(), 100);
     for (offset, (payload, header)) in (0..).map(Offset).zip(messages) {
         let header = header.map(|(name, value)| (name.to_owned(), Some(value.into())));
-        let message = ExtendedMessage {
+        let message = Message {
             payload: Some(payload.replace("LONG", LONG).into()),
             headers: header.into_iter().collect(),
-            ..ExtendedMessage::default()
+            ..Message::default()
         };
         let topic = "t".parse().expect("a name");
         let input = InputMessage { topic, partition: 0, offset, stored: WallTime(0), message };

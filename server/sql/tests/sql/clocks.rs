@@ -1,6 +1,6 @@
 //! Event times from a clock that is ahead.
 
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::Message;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::Offset;
 use sprawl_core::streams::{Environment, InputMessage, QueryRun};
@@ -27,7 +27,7 @@ fn windows_and_late_rows(options: &str, rows: &[(u64, u64)]) -> (usize, u64) {
             partition: 0,
             offset: Offset(0),
             stored: WallTime(stored * 1000),
-            message: ExtendedMessage { payload, ..ExtendedMessage::default() },
+            message: Message { payload, ..Message::default() },
         };
         run.push(&input, &env).expect("a small state");
     }

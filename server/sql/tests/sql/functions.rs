@@ -1,6 +1,6 @@
 //! The columns `_payload` and `_headers`, and the functions on arrays and groups.
 
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::Message;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::Offset;
 use sprawl_core::streams::{Environment, InputMessage, QueryRun};
@@ -19,11 +19,11 @@ fn values(expression: &str, payloads: &[&'static str]) -> Result<String, String>
     let env = Environment::new(&view, &Fixture);
     let mut run = QueryRun::once(query.plan, Vec::new(), 10);
     for payload in payloads {
-        let message = ExtendedMessage {
+        let message = Message {
             key: Some("sensors/7/heat".into()),
             headers: vec![("unit".to_owned(), Some("C".into()))],
             payload: Some((*payload).into()),
-            ..ExtendedMessage::default()
+            ..Message::default()
         };
         let topic = topic.clone();
         let input =

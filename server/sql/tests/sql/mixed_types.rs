@@ -1,6 +1,6 @@
 //! Orders and keys over values that have no common order.
 
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::Message;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::Offset;
 use sprawl_core::streams::{Environment, InputMessage, QueryRun};
@@ -18,10 +18,10 @@ fn run(sql: &str, messages: &[(&str, String)]) -> Result<(String, u64), String> 
     let descending = query.order.iter().map(|order| *order == Direction::Descending).collect();
     let mut run = QueryRun::once(query.plan, descending, query.limit.unwrap_or(100) as usize);
     for (index, (topic, payload)) in messages.iter().enumerate() {
-        let message = ExtendedMessage {
+        let message = Message {
             key: Some(index.to_string().into()),
             payload: Some(payload.clone().into()),
-            ..ExtendedMessage::default()
+            ..Message::default()
         };
         let topic = topic.parse().expect("a name");
         let input =

@@ -59,6 +59,22 @@ def test_idempotent_producer_pipelines_batches_in_order(node, topic):
     assert values(read_all(node, topic)) == numbered(3000)
 
 
+@pytest.mark.parametrize(("is_compacted", "deletion"), [(True, None), (False, b"")])
+def test_published_tombstone_is_null_in_a_compacted_topic(node, name, is_compacted, deletion):
+    node.create_topic(name, compaction=is_compacted)
+    node.call("POST", "/publish", {"topic": name, "id": "1", "key": "alone", "payload": ""})
+    batch = [{"key": "batched", "payload": ""}, {"key": "kept", "payload": "value"}]
+    node.call("POST", "/publish/batch", [{"topic": name, **one} for one in batch])
+    # A Kafka producer can send null, so its empty value deletes nothing.
+    send(producer(node), name, [{"key": b"empty", "value": b""}])
+    assert [(one.key(), one.value()) for one in read_all(node, name)] == [
+        (b"alone", deletion),
+        (b"batched", deletion),
+        (b"kept", b"value"),
+        (b"empty", b""),
+    ]
+
+
 def test_first_record_creates_its_topic(node, name):
     send(producer(node), name, [{"value": b"first", "partition": 0}])
     assert node.payloads(name) == ["first"]

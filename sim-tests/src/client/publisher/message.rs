@@ -14,6 +14,8 @@ pub(super) struct OutgoingMessage {
     pub(super) json: Value,
     /// The raw form, used instead of JSON when the message is sent on its own.
     pub(super) raw: Option<RawRequest>,
+    /// The header that names the message's batch of a lane, in every attempt.
+    pub(super) lane: Option<(String, String)>,
     /// Number of times the id has been changed.
     renamed: u64,
 }
@@ -46,7 +48,7 @@ impl OutgoingMessage {
         let message =
             PublishedMessage { topic, payload, attributes, sent_ms, ..PublishedMessage::default() };
         ctx.history().published.insert(id.clone(), message);
-        Self { id, json, raw, renamed: 0 }
+        Self { id, json, raw, lane: None, renamed: 0 }
     }
 
     /// Gives the message a new id. The original send time is kept, because the message may already

@@ -1,5 +1,6 @@
 //! The publishing client. It retries with the same message ids until it knows the outcome.
 
+mod lane;
 mod message;
 
 use std::time::Duration;
@@ -16,6 +17,7 @@ use crate::history::{
 use crate::invariants::memory::is_lack_of_memory;
 use crate::invariants::{LightRequest, check_served};
 use crate::plan::{GreedyPlan, PublisherPlan, SimRng};
+use lane::Lane;
 use message::OutgoingMessage;
 
 /// Maximum node uptime during which a publish is retried. It is well within the dedup window.
@@ -61,6 +63,7 @@ pub(crate) async fn publish(
     tokio::time::sleep(Duration::from_millis(plan.at_ms)).await;
     let mut client = PublisherClient::new(ctx.clone(), plan.clone());
     let mut next = 0u64;
+    let mut lane = plan.has_lane.then(|| Lane::new(number));
     let mut before = None;
     let mut starts = ctx.starts();
     loop {
@@ -70,16 +73,23 @@ pub(crate) async fn publish(
         if ctx.phase() != RunPhase::Chaos {
             return;
         }
+        let writer = match &mut lane {
+            Some(lane) => lane.begin_batch(&ctx),
+            None => format!("p{number}"),
+        };
         let name = |message| {
             let producer = format!("producer-{number}");
             let own = plan.numbered.then_some(ProducerSequence { producer, number: message });
-            (format!("p{number}-{message}"), own)
+            (format!("{writer}-{message}"), own)
         };
         let names = (next..next + count).map(name);
-        let messages: Vec<OutgoingMessage> = names
+        let mut messages: Vec<OutgoingMessage> = names
             .map(|(id, sequence)| OutgoingMessage::generate(&ctx, &plan, id, sequence, &mut rng))
             .collect();
         next += count;
+        if let Some(lane) = &mut lane {
+            lane.add(&mut messages);
+        }
         let format =
             if rng.chance(plan.lines_percent) { BatchFormat::Lines } else { BatchFormat::Array };
         if rng.chance(plan.twice_percent) {
@@ -277,14 +287,16 @@ fn build_request(
     messages: &[OutgoingMessage],
     format: BatchFormat,
 ) -> (String, &[(String, String)], Bytes) {
-    let [outgoing] = messages else {
+    // Only a batch can name a lane.
+    let lane = &messages[0].lane;
+    let ([outgoing], None) = (messages, lane) else {
         let texts: Vec<String> =
             messages.iter().map(|outgoing| outgoing.json.to_string()).collect();
         let body = match format {
             BatchFormat::Array => format!("[{}]", texts.join(",")),
             BatchFormat::Lines => texts.join("\n"),
         };
-        return ("/publish/batch".to_owned(), &[], body.into());
+        return ("/publish/batch".to_owned(), lane.as_slice(), body.into());
     };
     match &outgoing.raw {
         Some(raw) => (raw.path.clone(), &raw.headers, raw.body.clone()),
@@ -340,7 +352,8 @@ fn parse_result(response: &HttpResult, at: usize, numbered: bool) -> MessageResu
                 retry_after: Duration::from_secs(after),
             }
         }
-        // On 409 the producer has moved past this sequence number, so the outcome stays unknown.
+        // On 409 the producer has moved past this sequence number, or the lane past this batch, so
+        // the outcome stays unknown.
         _ => MessageResult { is_final: number("status") == Some(409), ..unknown },
     }
 }

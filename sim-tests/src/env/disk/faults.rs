@@ -133,10 +133,10 @@ impl DiskState {
 }
 
 impl SimDisk {
-    /// Simulates the death of the process that has the disk open. A prefix of its unsynced batches
-    /// survives, each batch atomically. After a process crash most survive, because the operating
-    /// system keeps writing; after a power failure few do. Under the segment store, the volume
-    /// decides what survives.
+    /// Simulates the death of the process that has the disk open. A prefix of each stripe's
+    /// unsynced batches survives, each batch atomically. After a process crash most survive,
+    /// because the operating system keeps writing; after a power failure few do. Under the segment
+    /// store, the volume decides what survives.
     pub(crate) fn crash(&self, power_lost: bool) {
         let mut state = self.lock();
         state.generation += 1;
@@ -145,11 +145,15 @@ impl SimDisk {
         if let Some(segments) = &mut state.segments {
             return segments.end_process(power_lost);
         }
-        let mut kept = true;
-        for batch in std::mem::take(&mut state.durable.unsynced) {
-            kept &= state.rng.percent(if power_lost { 30 } else { 80 });
-            if kept {
-                state.apply(&batch);
+        let mut stripes = std::mem::take(&mut state.durable.stripes.unsynced);
+        stripes.insert(0, std::mem::take(&mut state.durable.unsynced));
+        for (stripe, batches) in stripes {
+            let mut kept = true;
+            for batch in batches {
+                kept &= state.rng.percent(if power_lost { 30 } else { 80 });
+                if kept {
+                    state.apply_in(stripe, &batch);
+                }
             }
         }
     }

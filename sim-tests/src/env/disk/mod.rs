@@ -15,6 +15,7 @@ mod faults;
 mod recovery;
 mod segments;
 mod storage;
+mod stripes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -35,6 +36,7 @@ use encryption::DiskEncryption;
 pub(crate) use faults::Corruption;
 use segments::SegmentDisk;
 pub(crate) use storage::SimStorage;
+use stripes::StripeState;
 
 use super::volume::{SimVolume, VolumeImage};
 use crate::invariants::claims::{DiskProbe, SyncedLog, SyncedLogs};
@@ -67,6 +69,8 @@ pub(crate) struct DurableState {
     /// Batches that the running process has written but not yet synced, in order.
     /// Under the segment store, they stay here until a recovery shows which have survived.
     unsynced: VecDeque<Batch>,
+    /// Only the model has several stripes. `unsynced` belongs to the first.
+    stripes: StripeState,
     /// The number of synced batches that were not empty. Each is one frame of the segment store.
     frames: u64,
     /// Partitions whose log or checkpoint a fault has corrupted since they were last replaced.
@@ -174,6 +178,7 @@ impl SimDisk {
         let volume = state.segments.as_ref().map(|segments| segments.volume.image());
         if volume.is_none() {
             durable.unsynced.clear();
+            durable.stripes.unsynced.clear();
         }
         DiskImage { durable, volume }
     }
@@ -325,19 +330,19 @@ impl DiskState {
     }
 
     /// Checks a batch, reports it to the checkers, and keeps it until it is synced.
-    fn accept(&mut self, batch: &Batch) {
+    fn accept(&mut self, stripe: usize, batch: &Batch) {
         let plain = self.check_and_decrypt(batch);
         self.check_level(plain.level());
         self.on_write(&plain);
-        self.durable.unsynced.push_back(batch.clone());
+        self.check_stripe_write(stripe, batch);
+        self.durable.unsynced_in(stripe).push_back(batch.clone());
     }
 
-    /// Makes the oldest unsynced batches durable.
-    fn on_synced(&mut self, batches: usize) {
+    /// Makes the oldest unsynced batches of a stripe durable.
+    fn on_synced(&mut self, stripe: usize, batches: usize) {
         for _ in 0..batches {
-            let batch =
-                self.durable.unsynced.pop_front().expect("the batch was written before the sync");
-            self.apply(&batch);
+            let batch = self.durable.unsynced_in(stripe).pop_front();
+            self.apply_in(stripe, &batch.expect("the batch was written before the sync"));
         }
     }
 

@@ -21,6 +21,7 @@ use crate::env::memory::MeteredPages;
 pub(crate) struct SimStorage {
     disk: SimDisk,
     generation: u64,
+    stripe: usize,
     store: Option<Arc<OpenStore>>,
 }
 
@@ -42,7 +43,18 @@ impl Disk for SimDisk {
         let store = OpenStore::open(self).await?;
         // Each process numbers its writes anew.
         self.lock().durable.synced.values_mut().for_each(|log| log.newest_write = None);
-        Ok(SimStorage { disk: self.clone(), generation, store })
+        Ok(SimStorage { disk: self.clone(), generation, stripe: 0, store })
+    }
+
+    async fn open_stripes(
+        &self,
+        recorded: usize,
+        wanted: usize,
+    ) -> Result<Vec<SimStorage>, OpenError> {
+        let first = self.open().await?;
+        // The simulated volume holds one segment store.
+        let count = if first.store.is_some() { 1 } else { recorded.max(wanted) };
+        Ok((0..count).map(|stripe| SimStorage { stripe, ..first.clone() }).collect())
     }
 
     fn page_store(&self) -> Result<Option<Arc<dyn PageStore>>, OpenError> {
@@ -79,7 +91,7 @@ impl Storage for SimStorage {
         if !state.has_room_for(batch) {
             return Err(CommitError::NoSpace);
         }
-        state.accept(batch);
+        state.accept(self.stripe, batch);
         Ok(())
     }
 
@@ -89,8 +101,9 @@ impl Storage for SimStorage {
             return store.sync().await;
         }
         let (written, latency) = {
-            let state = self.disk.lock();
-            (state.durable.unsynced.len(), (state.latency.sync_us_min, state.latency.sync_us_max))
+            let mut state = self.disk.lock();
+            let written = state.durable.unsynced_in(self.stripe).len();
+            (written, (state.latency.sync_us_min, state.latency.sync_us_max))
         };
         self.disk.delay(latency).await;
         self.hang_if_dead().await;
@@ -99,7 +112,7 @@ impl Storage for SimStorage {
             state.has_failed = true;
             return Err(CommitError::Failed("input/output error".to_owned()));
         }
-        state.on_synced(written);
+        state.on_synced(self.stripe, written);
         Ok(())
     }
 
@@ -166,6 +179,7 @@ impl Storage for SimStorage {
         let logs = state.durable.log.keys().map(|&(partition, _)| partition);
         let others = state.durable.checkpoints.keys().chain(state.durable.accepted.keys()).copied();
         let mut all: Vec<_> = logs.chain(others).collect();
+        all.retain(|partition| state.durable.stripe_of(*partition) == self.stripe);
         all.sort();
         all.dedup();
         Ok(all)

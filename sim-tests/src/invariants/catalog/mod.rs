@@ -97,7 +97,8 @@ const MESSAGES: &[Invariant] = &[
     // `log.rs`, `messages.rs`, `cluster_messages.rs`.
     safety("NoDuplicateId"),
     // A partition holds a producer sequence once, even if it was retried under other ids, and all
-    // responses for it give the same position. Checked: each sync; at the end.
+    // responses for it give the same position. If a fault has destroyed the only copy, a retry may
+    // store it again (P8a). Checked: each sync; at the end.
     safety("NumberStandsOnce"),
     // A message that was read during the run is at the same offset at the end. Checked: at the end.
     // Exempt: In a cluster, topics that have lost all their disks.
@@ -128,7 +129,8 @@ const MESSAGES: &[Invariant] = &[
     safety("NothingUnexpiredDeleted"),
     // A read returns ascending offsets, from the requested position on. Checked: each read.
     safety("MonotonicPoll"),
-    // A read by offset, time or id skips only expired messages. Checked: at the end.
+    // A read by offset, time or id skips only expired messages. A generated id need not be found
+    // once its lane has begun a later batch (D9). Checked: at the end.
     safety("NoSkip"),
     // A message that was purged, or deleted with its topic, never reappears. Checked:
     // `client/administrator.rs`.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sprawl_core::broker::log::{Body, ControlRecord, Draft, ExtendedMessage, Record, Replica};
+use sprawl_core::broker::log::{Body, ControlRecord, Message, Record, Replica};
 use sprawl_core::broker::replication::message::EntryId;
 use sprawl_core::cluster::metadata::Partition;
 use sprawl_core::cluster::topic::Durability;
@@ -148,12 +148,8 @@ impl Entry {
     pub(super) fn messages(&self, partition: PartitionId) -> &[Content] {
         self.messages.get_or_init(|| {
             let records = self.record.expand(partition).unwrap_or_default();
-            let content = |record: &Record| match record.body().ok()? {
-                Body::Message(draft) => Some(Content::of_draft(&draft)),
-                Body::Extended(message, _) => Some(Content::of_message(&message)),
-                Body::Note(_) => None,
-            };
-            records.iter().filter_map(content).collect()
+            let messages = records.iter().filter_map(|record| record.message().ok()?);
+            messages.map(|message| Content::of_message(&message)).collect()
         })
     }
 
@@ -164,20 +160,10 @@ impl Entry {
 }
 
 impl Content {
-    pub(super) fn of_draft(draft: &Draft) -> Self {
-        let envelope = &draft.envelope;
-        Self {
-            id: Some(envelope.id.clone()),
-            sequence: envelope.sequence.clone(),
-            key: envelope.key.as_deref().map(|key| Bytes::copy_from_slice(key.as_bytes())),
-            payload: draft.payload.clone(),
-        }
-    }
-
-    pub(super) fn of_message(message: &ExtendedMessage) -> Self {
+    pub(super) fn of_message(message: &Message) -> Self {
         Self {
             id: message.id.clone(),
-            sequence: None,
+            sequence: message.sequence.clone(),
             key: message.key.clone(),
             payload: message.payload.clone().unwrap_or_default(),
         }
@@ -220,11 +206,11 @@ pub(super) fn strength(durability: Durability) -> u8 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::fixtures::{draft, sealed};
+    use crate::invariants::fixtures::{new_message, sealed};
 
     #[test]
     fn only_a_duplicate_may_name_a_message_with_another_payload() {
-        let content = |id, number, payload| Content::of_draft(&draft(id, number, payload));
+        let content = |id, number, payload| Content::of_message(&new_message(id, number, payload));
         let stored = content("a", Some(7), "x");
         assert!(content("a", None, "x").is_stored_as(&stored, false));
         assert!(!content("a", None, "y").is_stored_as(&stored, false));
@@ -238,7 +224,7 @@ mod tests {
     fn deposed_leader_appends_behind_the_commit_of_its_successor() {
         let committed = EntryId { epoch: Epoch(2), index: EntryIndex(2) };
         let mut log = Log { committed, ..Log::default() };
-        log.append(&sealed(1, 2, 0, draft("a", None, "x")));
+        log.append(&sealed(1, 2, 0, new_message("a", None, "x")));
         assert!(log.entries.values().any(|entry| entry.covers(Offset(0))));
     }
 
@@ -248,7 +234,7 @@ mod tests {
         let levels = [Durability::Fsync, Durability::Leader, Durability::Replicated];
         for (index, level) in (1..).zip(levels) {
             log.set_durability(level);
-            log.append(&sealed(1, index, index - 1, draft("a", None, "x")));
+            log.append(&sealed(1, index, index - 1, new_message("a", None, "x")));
         }
         let levels = Vec::from_iter(log.entries.values().map(|entry| entry.durability));
         assert_eq!(levels, [Durability::Leader, Durability::Leader, Durability::Replicated]);

@@ -255,12 +255,12 @@ fn relied_on(partition: &Partition) -> impl Iterator<Item = DiskId> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::fixtures::{P, draft, sealed};
+    use crate::invariants::fixtures::{P, new_message, sealed};
 
     #[test]
     fn report_is_true_only_within_the_synced_and_the_written_log() {
         let mut synced = SyncedLog::default();
-        let records = (1..=3).map(|index| sealed(1, index, index - 1, draft("a", None, "x")));
+        let records = (1..=3).map(|index| sealed(1, index, index - 1, new_message("a", None, "x")));
         let accepted = Some(Epoch(2));
         synced.apply(&WriteBatch { accepted, records: records.collect(), ..WriteBatch::of(P) });
         let is_true = |epoch, durable, received, own_start| {

@@ -368,7 +368,7 @@ pub(super) struct Sender<'a> {
 
 impl Promise {
     fn of(request: &Request, view: &View) -> Option<Self> {
-        let message = |one: &PublishRequest| (one.topic.clone(), Content::of_draft(&one.draft));
+        let message = |one: &PublishRequest| (one.topic.clone(), Content::of_message(&one.message));
         match request {
             Request::Publish(one) => Some(Self::Published(vec![message(one)])),
             Request::PublishBatch(all, _) => {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use sprawl_core::broker::log::{ExtendedMessage, Record};
+use sprawl_core::broker::log::{Message, Record};
 use sprawl_core::ids::{Offset, PartitionId};
 
 use crate::invariants::{Findings, wording};
@@ -26,7 +26,13 @@ impl BatchTag {
         numbers.into_iter().flat_map(|number| (!number).to_be_bytes()).collect()
     }
 
-    fn of(message: &ExtendedMessage) -> Option<(Self, u64)> {
+    /// Whether a message of the topic of atomic appends is not the last of its batch.
+    pub(crate) fn continues_after(record: &Record) -> bool {
+        let message = record.message().ok().flatten();
+        message.as_ref().and_then(Self::of).is_some_and(|(tag, index)| index + 1 < tag.count)
+    }
+
+    fn of(message: &Message) -> Option<(Self, u64)> {
         let (numbers, _) = message.key.as_ref()?.as_chunks::<8>();
         let numbers: Vec<u64> = numbers.iter().map(|bytes| !u64::from_be_bytes(*bytes)).collect();
         let [client, epoch, sequence, count, index] = numbers.try_into().ok()?;
@@ -128,7 +134,7 @@ mod tests {
             let mut checker = BatchChecker::default();
             for (offset, &(epoch, sequence, index)) in (0..).zip(messages) {
                 let key = BatchTag { client: 1, epoch, sequence, count: 2 }.key(index);
-                let message = ExtendedMessage { key: Some(key.into()), ..Default::default() };
+                let message = Message { key: Some(key.into()), ..Default::default() };
                 checker.on_entry(P, Offset(offset), BatchTag::of(&message), findings);
             }
         })

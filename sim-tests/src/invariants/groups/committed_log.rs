@@ -77,11 +77,11 @@ impl CommittedLogs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::fixtures::{HOLDS, P, draft, sealed, violations_of};
+    use crate::invariants::fixtures::{HOLDS, P, new_message, sealed, violations_of};
 
     #[test]
     fn committed_entry_is_the_one_of_the_replicas_epoch() {
-        let [lost, kept] = [1, 2].map(|epoch| sealed(epoch, 1, 0, draft("a", None, "x")));
+        let [lost, kept] = [1, 2].map(|epoch| sealed(epoch, 1, 0, new_message("a", None, "x")));
         let mut logs = CommittedLogs::default();
         logs.on_write(P, &[kept.clone(), lost]);
         let mut commit = |index| {

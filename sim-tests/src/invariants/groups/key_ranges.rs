@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use sprawl_core::broker::log::{Body, Record};
-use sprawl_core::broker::request::slot;
+use sprawl_core::broker::log::{Message, Record};
 use sprawl_core::cluster::topic::RangeMove;
 use sprawl_core::ids::{Offset, PartitionId};
 
@@ -25,8 +24,8 @@ pub(crate) struct KeyedLog {
     is_modulo: bool,
     /// The partition number and offset of each message, and its rank in the commit order.
     stored: BTreeMap<Bytes, (u32, Offset, usize)>,
-    keys: BTreeMap<Position, String>,
-    by_key: BTreeMap<String, Vec<Position>>,
+    keys: BTreeMap<Position, Bytes>,
+    by_key: BTreeMap<Bytes, Vec<Position>>,
 }
 
 impl KeyedLog {
@@ -79,10 +78,11 @@ impl KeyedLog {
         record: &Record,
         findings: &Findings,
     ) {
-        let Ok(Body::Message(draft)) = record.body() else { return };
-        let id = &draft.envelope.id;
+        let Ok(Some(message)) = record.message() else { return };
+        let slot = message.slot();
+        let Message { id: Some(id), payload: Some(payload), key, .. } = message else { return };
         let offset = record.header().offset;
-        if !self.is_modulo && !self.accept(number, slot(&draft.envelope)) {
+        if !self.is_modulo && !self.accept(number, slot) {
             let Self { ranges, moves, .. } = self;
             let moves = moves.iter().map(|(RangeMove { from, to, first, last }, is_used)| {
                 let stored = if *is_used { "a message" } else { "nothing" };
@@ -97,12 +97,12 @@ impl KeyedLog {
             findings.violated("OnePartitionPerSlot", detail);
         }
         let position = (number, offset, self.stored.len());
-        let first = *self.stored.entry(draft.payload).or_insert(position);
+        let first = *self.stored.entry(payload).or_insert(position);
         if first != position {
             let detail = format!("{id} is stored at {}/{} and {number}/{offset}", first.0, first.1);
             findings.violated("MoveKeepsDedup", detail);
         }
-        if let Some(key) = draft.envelope.key {
+        if let Some(key) = key {
             self.keys.insert((partition, offset), key.clone());
             self.by_key.entry(key).or_default().push((partition, offset));
         }
@@ -170,7 +170,7 @@ fn describe_ranges(ranges: &[Vec<RangeInclusive<u64>>]) -> String {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::invariants::fixtures::{HOLDS, draft, sealed, violations_of};
+    use crate::invariants::fixtures::{HOLDS, new_message, sealed, violations_of};
 
     const ALL: RangeInclusive<u64> = 0..=u64::MAX;
     const LOW: RangeInclusive<u64> = 0..=7;
@@ -184,8 +184,8 @@ pub(super) mod tests {
         let mut log = KeyedLog::default();
         log.on_ranges(vec![vec![ALL], vec![], vec![]], vec![MOVE], findings);
         for (offset, &(number, id)) in (0..).zip(messages) {
-            let mut message = draft(id, None, id);
-            message.envelope.key = Some("key".to_owned());
+            let mut message = new_message(id, None, id);
+            message.key = Some("key".into());
             let record = sealed(1, offset + 1, offset, message);
             log.on_commit(PartitionId(number.into()), number, &record, findings);
         }

@@ -139,6 +139,11 @@ impl GroupHistory {
     /// Checks the tables of a node's tasks.
     pub(crate) fn on_task_step(&mut self, host: &TaskHost, findings: &Findings) {
         for task in host.tasks() {
+            // The log of a deleted topic is no longer recorded, but a leader with an older view may
+            // still commit to it.
+            if !self.view.partitions.contains_key(&task.partition) {
+                continue;
+            }
             let whole = || host.whole_table(task.partition).expect("a loaded task");
             self.tasks.on_step(task, whole, self.logs.messages(task.partition), findings);
         }

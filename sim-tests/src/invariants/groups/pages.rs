@@ -95,13 +95,13 @@ pub(crate) fn check_page(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::fixtures::{HOLDS, draft, sealed, violations_of};
+    use crate::invariants::fixtures::{HOLDS, new_message, sealed, violations_of};
 
     /// A log in which `a` is overwritten and `b` is deleted.
     fn table() -> Vec<Record> {
         let keyed = |(offset, (key, payload)): (u64, (&str, &str))| {
-            let mut message = draft("id", None, payload);
-            message.envelope.key = Some(key.to_owned());
+            let mut message = new_message("id", None, payload);
+            message.key = Some(key.to_owned().into());
             sealed(1, offset + 1, offset, message)
         };
         (0..).zip([("a", "1"), ("b", "1"), ("a", "2"), ("b", "")]).map(keyed).collect()

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use sprawl_core::broker::log::{ExtendedMessage, Record};
+use sprawl_core::broker::log::{Message, Record};
 use sprawl_core::ids::{Epoch, Offset, PartitionId};
 use sprawl_core::tasks::{Table, TaskStatus, batch_epoch};
 
@@ -65,7 +65,7 @@ impl Fold {
             *self = Self::default();
         }
         for message in log[self.end..].iter().filter_map(|record| record.message().ok()?) {
-            let ExtendedMessage { key: Some(key), payload, .. } = message else { continue };
+            let Message { key: Some(key), payload, .. } = message else { continue };
             match payload {
                 Some(value) => self.rows.insert(key, value),
                 None => self.rows.remove(&key),
@@ -90,13 +90,13 @@ pub(super) fn check_writer(partition: PartitionId, entry: &Record, findings: &Fi
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::fixtures::{HOLDS, P, draft, sealed, violations_of};
+    use crate::invariants::fixtures::{HOLDS, P, new_message, sealed, violations_of};
 
     #[test]
     fn table_holds_exactly_the_messages_below_its_end() {
         let row = |offset: u64| {
-            let mut message = draft("id", None, &offset.to_string());
-            message.envelope.key = Some("key".to_owned());
+            let mut message = new_message("id", None, &offset.to_string());
+            message.key = Some("key".into());
             sealed(1, offset + 1, offset, message)
         };
         let log = [row(0), row(1)];

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::Message;
 
 use super::queries::{Excluded, ORDERS, Query};
 use super::topics::{Event, Position, Topics, decode};
@@ -119,13 +119,13 @@ pub(super) fn watermarks_of_late_rows(query: Query, topics: &Topics) -> Vec<(Eve
     late.collect()
 }
 
-fn source_of(message: &ExtendedMessage) -> Option<(&str, Position)> {
+fn source_of(message: &Message) -> Option<(&str, Position)> {
     let partition = header(message, "sprawl-source-partition")?.parse().ok()?;
     let offset = header(message, "sprawl-source-offset")?.parse().ok()?;
     Some((header(message, "sprawl-source-topic")?, (partition, offset)))
 }
 
-fn header<'a>(message: &'a ExtendedMessage, name: &str) -> Option<&'a str> {
+fn header<'a>(message: &'a Message, name: &str) -> Option<&'a str> {
     let (_, value) = message.headers.iter().find(|(other, _)| other == name)?;
     str::from_utf8(value.as_ref()?).ok()
 }
@@ -148,7 +148,7 @@ mod tests {
                 ("sprawl-source-offset", offset.to_string()),
             ];
             let headers = headers.map(|(name, value)| (name.to_owned(), Some(value.into()))).into();
-            let message = ExtendedMessage { headers, ..ExtendedMessage::default() };
+            let message = Message { headers, ..Message::default() };
             topics.insert(&Query::Tumbling.errors_topic(), (0, at), message);
         }
         violations_of(|findings| check_error_rows(Query::Tumbling, 100, &topics, findings))

@@ -330,7 +330,7 @@ fn table_join(orders: &[Event], topics: &Topics) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
-    use sprawl_core::broker::log::ExtendedMessage;
+    use sprawl_core::broker::log::Message;
 
     use super::super::topics::event_at;
     use super::*;
@@ -355,10 +355,10 @@ mod tests {
     #[test]
     fn late_row_counts_in_its_open_windows() {
         let error = "the event time 2600 is too far behind the watermark 3800".to_owned();
-        let late = ExtendedMessage {
+        let late = Message {
             headers: [("sprawl-error".to_owned(), Some(error.into()))].into(),
             payload: Some(event_at(2_600).into()),
-            ..ExtendedMessage::default()
+            ..Message::default()
         };
         let mut topics = Topics::default().with(ORDERS, 0, &[event_at(4_800), event_at(2_600)]);
         topics.insert(&Query::Hopping.errors_topic(), (0, 0), late);

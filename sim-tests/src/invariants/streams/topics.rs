@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::Message;
 
 /// The partition number and the offset of a message.
 pub(super) type Position = (u32, u64);
@@ -22,10 +22,10 @@ pub(crate) struct Event {
 
 /// The messages of each topic.
 #[derive(Debug, Default)]
-pub(crate) struct Topics(BTreeMap<String, BTreeMap<Position, ExtendedMessage>>);
+pub(crate) struct Topics(BTreeMap<String, BTreeMap<Position, Message>>);
 
 impl Topics {
-    pub(crate) fn insert(&mut self, topic: &str, position: Position, message: ExtendedMessage) {
+    pub(crate) fn insert(&mut self, topic: &str, position: Position, message: Message) {
         self.0.entry(topic.to_owned()).or_default().insert(position, message);
     }
 
@@ -33,7 +33,7 @@ impl Topics {
     pub(crate) fn messages(
         &self,
         topic: &str,
-    ) -> impl Iterator<Item = (Position, &ExtendedMessage)> + use<'_> {
+    ) -> impl Iterator<Item = (Position, &Message)> + use<'_> {
         self.0.get(topic).into_iter().flatten().map(|(position, message)| (*position, message))
     }
 
@@ -48,7 +48,7 @@ impl Topics {
         let first = self.messages(topic).count() as u64;
         for (offset, payload) in (first..).zip(payloads) {
             let payload = Some(payload.to_string().into());
-            let message = ExtendedMessage { payload, ..ExtendedMessage::default() };
+            let message = Message { payload, ..Message::default() };
             self.insert(topic, (partition, offset), message);
         }
         self
@@ -56,7 +56,7 @@ impl Topics {
 }
 
 /// Decodes a JSON payload. Returns `None` for a tombstone, and for a payload of another form.
-pub(super) fn decode<T: DeserializeOwned>(message: &ExtendedMessage) -> Option<T> {
+pub(super) fn decode<T: DeserializeOwned>(message: &Message) -> Option<T> {
     serde_json::from_slice(message.payload.as_ref()?).ok()
 }
 

@@ -346,6 +346,8 @@ pub(super) const BUGS: &[PlantedBug] = &[
         "DirectoryFormatCoversData",
         &["few-nodes", "snapshots"],
     ),
+    // The writer of a further stripe does not wait until earlier metadata writes are durable.
+    cluster("stripe-overtakes-metadata", "X9", "RecoveryKeepsPrefix", &["few-nodes", "stripes"]),
     // A leader that delegates a follower's catch-up counts the entries as stored on that follower.
     cluster("delegated-entries-counted", "P4g", "InSyncHoldsCommitted", &["few-nodes", "adaptive"]),
     // Load moves to any less loaded node, even if that node then carries more than the source did.
@@ -355,7 +357,7 @@ pub(super) const BUGS: &[PlantedBug] = &[
         "batch-cut-by-replication",
         "A1",
         "BatchIsAtomic",
-        &["few-nodes", "groups", "large-batches"],
+        &["few-nodes", "groups", "upgrade", "mixed-ttls"],
     ),
     // A batch is stored although its sequence number is beyond its writer's next one.
     cluster("writer-gap-accepted", "A3", "WriterHasNoGap", &["few-nodes", "groups"]),
@@ -390,6 +392,8 @@ pub(super) const BUGS: &[PlantedBug] = &[
     cluster("barrier-ignored", "V7", "MoveKeepsKeyOrder", &["few-nodes", "groups"]),
     // A key range moves without its message ids.
     cluster("moved-ids-forgotten", "V4", "MoveKeepsDedup", &["few-nodes", "groups"]),
+    // A key range moves without the lanes of its writers.
+    cluster("moved-lanes-forgotten", "V4", "MoveKeepsDedup", &["few-nodes", "groups", "lanes"]),
     // Keys follow a higher partition count before their old partitions have ceded them.
     cluster(
         "growth-switches-at-once",
@@ -748,12 +752,7 @@ pub(super) const BUGS: &[PlantedBug] = &[
     // A rolled-back directory is accepted once failed starts have raised its boot number.
     cluster("boot-history-ignored", "C5", "CopiesAreRefused", &["few-nodes", "rolled-back"]),
     // A follower or a recovery learns only the first id of a pack.
-    cluster(
-        "packed-ids-forgotten",
-        "A8",
-        "NoDuplicateId",
-        &["few-nodes", "small-limits", "small-packs"],
-    ),
+    cluster("packed-ids-forgotten", "A8", "NoDuplicateId", &["few-nodes", "small-limits"]),
     // The end of an earlier epoch's transaction ends the open one.
     cluster("late-end-applied", "Y8", "FencedProducerIsRefused", &["few-nodes", "kafka-4"])
         .gate(Coordinator),

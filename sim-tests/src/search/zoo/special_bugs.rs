@@ -172,6 +172,12 @@ pub(super) const SPECIAL_BUGS: &[PlantedBug] = &[
     ageing("trim-acknowledges-first-kept", "S8", "AtLeastOnce"),
     // Truncation keeps the sequences of removed writer batches.
     partitions("truncation-keeps-writers", "A3", "NothingAckedIsLost", &["stale-tail"]),
+    // A partition stores a delayed attempt of a batch that its lane has finished.
+    partitions("finished-batch-accepted", "D9", "NoDuplicateId", &["lanes"]),
+    // A lane keeps only the ids of the last request of a batch that was sent in several.
+    partitions("lane-keeps-last-request", "D9", "NoDuplicateId", &["lanes"]),
+    // A checkpoint omits the lanes, so that they are empty after a restart.
+    partitions("lanes-not-rebuilt", "D9", "NoDuplicateId", &["lanes"]),
     // An append below the lookup start does not lower it.
     storage("index-start-not-lowered", "–", "StoreMatchesModel"),
     // Opening a checkpoint drops the delayed set.

@@ -10,7 +10,7 @@ use futures_util::FutureExt as _;
 use madsim::runtime::{Handle, NodeHandle};
 use serde_json::{Value, json};
 use sprawl_core::broker::command::{AppendBatch, Command, PartitionCommand};
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::Message;
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::topic::{ConfigPatch, Durability};
@@ -305,8 +305,7 @@ pub(super) async fn await_outcome(
 }
 
 fn append(topic: &TopicName, partition: u32, number: u64) -> Request {
-    let message =
-        ExtendedMessage { payload: Some(number.to_string().into()), ..Default::default() };
+    let message = Message { payload: Some(number.to_string().into()), ..Default::default() };
     let batch = AppendBatch::new(Source(WRITER_STREAM), vec![message]);
     let topic = topic.clone();
     Request::Command(Box::new(PartitionCommand {

@@ -9,6 +9,8 @@ use crate::plan::SimRng;
 const STREAM: u64 = 12_000;
 /// RNG stream of the keyed topic's routing.
 const ROUTING_STREAM: u64 = 12_001;
+/// RNG stream that decides whether publishers use lanes.
+const LANES_STREAM: u64 = 12_002;
 
 /// The clients of groups, moves, appends and compaction.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -21,10 +23,17 @@ pub(crate) struct GroupsPlan {
     pub(crate) is_modulo: bool,
     /// Number of keyed publishers. Every second one numbers its messages.
     pub(crate) publishers: u64,
+    /// Whether the other publishers send their ids in lanes (rule D9).
+    #[serde(default)]
+    pub(crate) has_lanes: bool,
     /// Number of clients that append batches. All but the third name a writer.
     pub(crate) appenders: u64,
     /// Number of batches per appender that are too large for one replication message.
     pub(crate) large_batches: u64,
+    /// Whether the first message of each batch has a TTL. At feature level 10, no pack can hold
+    /// such a batch, so each message gets an entry (rule A1).
+    #[serde(default)]
+    pub(crate) mixes_ttls: bool,
     /// Mean pause between two requests of a publisher or appender.
     pub(crate) pause_ms: u64,
     /// Mean pause between two resizes of the keyed topic.
@@ -62,8 +71,9 @@ pub(crate) struct MemberPlan {
 }
 
 impl GroupsPlan {
-    /// Samples the clients of a seed. Without `has_faults`, no fault is aimed at them.
-    pub(super) fn of_seed(seed: u64, has_faults: bool) -> Self {
+    /// Samples the clients of a seed. Without `has_faults`, no fault is aimed at them. With
+    /// `is_upgrade`, the cluster starts at feature level 10.
+    pub(super) fn of_seed(seed: u64, has_faults: bool, is_upgrade: bool) -> Self {
         let rng = &mut SimRng::new(seed, STREAM);
         let ack_wait_ms = rng.pick(&[300, 1_000, 3_000]);
         let mut sample_members = |min, max| {
@@ -77,8 +87,11 @@ impl GroupsPlan {
             partitions: rng.pick(&[1, 2, 3, 4]),
             is_modulo: SimRng::new(seed, ROUTING_STREAM).percent(30),
             publishers: rng.range(1, 3),
+            // A node that is still at level 10 forwards a late attempt without its lane.
+            has_lanes: !is_upgrade && SimRng::new(seed, LANES_STREAM).percent(35),
             appenders: rng.range(1, 3),
             large_batches: rng.pick(&[0, 0, 1]),
+            mixes_ttls: is_upgrade,
             pause_ms: rng.log_range(100, 500),
             resize_pause_ms: rng.log_range(300, 4_000),
             aimed_percent: rng.pick(&[0, 15, 40]) * u64::from(has_faults),

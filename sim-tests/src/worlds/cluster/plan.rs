@@ -331,7 +331,8 @@ impl ClusterPlan {
 
     /// Adds the clients of groups, moves, appends and compaction.
     pub(crate) fn with_groups(mut self) -> Self {
-        self.groups = Some(GroupsPlan::of_seed(self.seed, !self.faults.is_empty()));
+        let is_upgrade = !self.upgrades_ms.is_empty();
+        self.groups = Some(GroupsPlan::of_seed(self.seed, !self.faults.is_empty(), is_upgrade));
         self.with_faster_backfill()
     }
 

@@ -41,7 +41,8 @@ const HOLD_PEERS: &[Limit] = &[
     QueuedJoins,
     MonitorCalls,
 ];
-/// The limits that make publishes take turns that production would serve together.
+/// The limits that make publishes take turns that production would serve together. Single publishes
+/// that reach a shard together are merged, and so count as a pending batch.
 const CAP_CONCURRENCY: &[Limit] = &[
     AppendBytes,
     AppendsInFlight,
@@ -239,6 +240,13 @@ impl SmallLimits {
     pub(super) fn of_protocols(seed: u64) -> Self {
         let mut limits = Self::of_seed(seed, 1);
         limits.0.retain(|limit, _| OF_PROTOCOLS.contains(limit));
+        limits
+    }
+
+    /// Returns those of a seed's limits that the model of the HTTP API knows.
+    pub(super) fn of_http(seed: u64) -> Self {
+        let mut limits = Self::of_seed(seed, 1);
+        limits.0.retain(|limit, _| *limit == GeneratedIds);
         limits
     }
 

@@ -193,6 +193,13 @@ pub(crate) const FEATURES: &[Feature] = &[
         is_on: |plan| plan.shards > 1,
     },
     Feature {
+        name: "stripes",
+        help: "Give each node eight shards and four stripes, on the model disk",
+        percent: 0,
+        enable: |plan| ClusterPlan { shards: 8, segments: None, ..plan },
+        is_on: |plan| plan.shards > 4 && plan.segments.is_none(),
+    },
+    Feature {
         name: "small-limits",
         help: "Shrink some limits, page sizes and intervals of the nodes",
         percent: 40,

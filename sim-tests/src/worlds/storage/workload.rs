@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use bytes::{Buf as _, Bytes};
 use sprawl_core::broker::log::{
-    Body, Checkpoint, ControlRecord, Draft, Envelope, Header, Pack, Record, Timing, WriteBatch,
+    Body, Checkpoint, ControlRecord, Header, Message, Pack, Record, Timing, WriteBatch,
 };
 use sprawl_core::ids::{Boot, ChangeIndex, DiskId, EntryIndex, Epoch, Offset, PartitionId};
 use sprawl_core::records::{Compression, Records};
@@ -207,9 +207,7 @@ impl Workload {
         let sizes = if is_large { (66_000, 280_000) } else { (1, 300) };
         let payload = self.value(sizes.0, sizes.1);
         let id = self.serial.to_string().parse().expect("a number is a valid message ID");
-        let envelope =
-            Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
-        Record::seal(partition, header, &Body::Message(Draft { envelope, payload }))
+        Record::seal(partition, header, &Body::Message(Message::published(id, payload)))
     }
 
     fn metadata(&mut self, model: &Model) -> Vec<MetadataWrite> {

@@ -331,22 +331,17 @@ impl Subscriber {
 
     /// Whether a message passes the subscription's filter.
     pub(crate) fn passes_filter(&self, record: &Record) -> bool {
-        use crate::broker::log::Body;
         let filter = &self.subscription.delivery.filter;
         if filter.is_open() {
             return true;
         }
-        match record.body() {
-            Ok(Body::Message(draft)) => {
-                let headers =
-                    if is_planted("headers-unread") { &[][..] } else { &draft.envelope.headers };
-                filter.passes(draft.envelope.key.as_deref(), headers)
-            }
-            Ok(Body::Extended(message, _)) => {
-                filter.passes_binary(message.key.as_deref(), &message.headers)
+        match record.message() {
+            Ok(Some(message)) => {
+                let headers = if is_planted("headers-unread") { &[][..] } else { &message.headers };
+                filter.passes(message.key.as_deref(), headers)
             }
             // Let an undecodable record through, so that the reader reports the error.
-            Ok(Body::Note(_)) | Err(_) => true,
+            Ok(None) | Err(_) => true,
         }
     }
 

@@ -115,7 +115,7 @@ impl DedupWindow {
             _ if self.ids.len() == 0 || ids > IDS_MAX.get() as u64 => (0, 0),
             DeltaKind::Control(ControlRecord::Dedup(_)) => (bytes, ids),
             DeltaKind::Control(_) | DeltaKind::Message(..) => {
-                (bytes + u64::from(delta.bytes), ids + delta.identified().count() as u64)
+                (bytes + u64::from(delta.bytes), ids + delta.chosen().count() as u64)
             }
         };
     }

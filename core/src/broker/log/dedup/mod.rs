@@ -1,4 +1,5 @@
-//! The dedup window: the message ids that a partition remembers, derived from its entries alone.
+//! The dedup window: the ids that publishers have chosen, as a partition remembers them. It is
+//! derived from the partition's entries alone. Generated ids are in the [lanes](super::lanes).
 //!
 //! Recovery rebuilds the window from the log, and ids age by the times of entries instead of the
 //! local clock. A retry therefore gets the same answer after a restart (rule D3).
@@ -56,10 +57,8 @@ pub(crate) struct DedupWindow {
     lists: Lists,
 }
 
-/// The oldest ids of a window.
+/// The oldest ids of a window, or of the lanes.
 pub(crate) struct Eviction {
-    /// The entry after the last of them.
-    pub(crate) below: EntryIndex,
     pub(crate) ids: usize,
     /// The age of the newest of them, in milliseconds.
     pub(crate) age: u64,
@@ -153,15 +152,16 @@ impl DedupWindow {
                     self.expire();
                     self.ids.release_spare();
                 }
+                DedupRecord::LanesEvicted { .. } => {}
             }
         }
         self.expire();
         let elapsed = self.elapsed as u32;
         let at = delta.index;
         if delta.pack.is_some() {
-            self.prefetch(delta.identified().map(|message| message.id));
+            self.prefetch(delta.chosen().map(|message| message.id));
         }
-        for Identified { id, offset, slot_prefix, .. } in delta.identified() {
+        for Identified { id, offset, slot_prefix, .. } in delta.chosen() {
             self.insert(id, DedupEntry { offset, elapsed, slot_prefix, partition: HERE, at });
         }
         if let DeltaKind::Control(ControlRecord::Range(record)) = &delta.kind
@@ -229,13 +229,19 @@ impl DedupWindow {
     }
 
     /// Plans to shorten the window to about `kept` ids, but spares those younger than `age_min`.
-    /// `idle` is the time since the newest entry; both are in milliseconds.
-    pub(crate) fn eviction(&self, kept: usize, age_min: u64, idle: u64) -> Option<Eviction> {
+    /// `idle` is the time since the newest entry; both are in milliseconds. Also returns the first
+    /// entry whose ids stay.
+    pub(crate) fn eviction(
+        &self,
+        kept: usize,
+        age_min: u64,
+        idle: u64,
+    ) -> Option<(EntryIndex, Eviction)> {
         let now = self.elapsed + idle.min(WINDOW_MILLIS_MAX);
         let old = self.ids.count_before(|entry| entry.age(now) >= age_min);
         let last = self.ids.get(old.min(self.ids.len().saturating_sub(kept)).checked_sub(1)?)?;
         let ids = self.ids.count_before(|entry| entry.at <= last.at);
-        Some(Eviction { below: last.at.next(), ids, age: last.age(now) })
+        Some((last.at.next(), Eviction { ids, age: last.age(now) }))
     }
 
     /// The entry of the oldest id that checkpoints do not hold. Recovery must read from here.

@@ -1,33 +1,28 @@
-//! The two ways to read a pack: as a Kafka batch, or as one record per message.
+//! The two ways to read a pack: as a Kafka batch, or message by message.
 
-use bytes::BytesMut;
+use std::iter::repeat_n;
+use std::sync::OnceLock;
+
+use bytes::Bytes;
 
 use super::{Encoding, KafkaBatch, KafkaTimes, PackFrame};
-use crate::broker::log::entry::{KIND_EXTENDED, KIND_MESSAGE, checksum};
-use crate::broker::log::{
-    BadEntry, BatchPosition, Body, ExtendedMessage, HEADER_BYTES, Header, Record,
-};
+use crate::broker::log::entry::{KIND_PACK, PackSlice, checksum};
+use crate::broker::log::frame::{KIND_BINARY, KIND_PUBLISHED};
+use crate::broker::log::{BadEntry, BatchPosition, Header, Message, Record};
 use crate::checksum::{crc32c, crc32c_with_prefix};
 use crate::ids::{Offset, PartitionId};
 use crate::records::{Reader, Records, RecordsError, decompress};
 
-/// The size of a buffer that expanded records share. It stays allocated while any of them is held.
-const SHARED_BUFFER_BYTES: usize = 16 << 10;
-
-/// Builds the records of one pack.
-struct Expansion {
-    partition: PartitionId,
-    first: Header,
-    count: usize,
-    buffer: BytesMut,
-    records: Vec<Record>,
-}
+/// The largest payload of which readers get slices. A reader may hold one message for long, and a
+/// slice keeps its whole pack allocated, so the messages of a larger pack are copied.
+const SLICED_BYTES_MAX: usize = 128 << 10;
+const MALFORMED: RecordsError = RecordsError::Invalid("a message is malformed");
 
 impl Record {
     /// The producer's records, if the entry is the pack of a Kafka batch.
     #[must_use]
     pub fn kafka_batch(&self) -> Option<KafkaBatch> {
-        if !self.is_pack() {
+        if self.kind() != KIND_PACK {
             return None;
         }
         let (frame, records) = PackFrame::open(self).ok()?;
@@ -47,8 +42,8 @@ impl Record {
         crc32c_with_prefix(self.checksum(), own, crc32c(head), rest as u32)
     }
 
-    /// Returns a record for each message of a pack, all with the pack's index. Any other entry is
-    /// returned as it is.
+    /// Returns the messages of a pack, all with the pack's index. Those of a native pack are
+    /// usually slices of its payload. Any other entry is returned as it is.
     ///
     /// # Errors
     ///
@@ -57,63 +52,59 @@ impl Record {
         if !self.is_pack() {
             return Ok(vec![self.clone()]);
         }
-        let (frame, payload) = PackFrame::open(self)?;
+        let (mut frame, payload) = PackFrame::open(self)?;
         let count = self.count() as usize;
         let first = *self.header();
         let limit = frame.plain_bytes as usize;
-        let buffer = BytesMut::new();
-        let records = Vec::with_capacity(count);
-        let mut expansion = Expansion { partition, first, count, buffer, records };
+        let (_, timings) = frame.take_runs();
+        let mut timings = timings.iter().flat_map(|run| repeat_n(run.timing(), run.count as usize));
+        let headers = (first.offset.0..self.end().0).map(|offset| {
+            let timing = timings.next().unwrap_or(first.timing);
+            Header { offset: Offset(offset), timing, ..first }
+        });
+        let seal = |header: Header, message: Message| {
+            Self::seal_message(partition, header, &message, &BatchPosition::ALONE)
+        };
+
+        let mut records = Vec::with_capacity(count);
         match frame.encoding {
             Encoding::Kafka { base_timestamp, is_append_time } => {
                 let sent = (frame.compression, payload);
-                for message in Records::open(sent, count, base_timestamp, limit)?.messages() {
+                let batch = Records::open(sent, count, base_timestamp, limit)?;
+                for (header, message) in headers.zip(batch.messages()) {
                     let created = is_append_time.then_some(frame.created_max).or(message.created);
-                    expansion.push(ExtendedMessage { created, ..message });
+                    records.push(seal(header, Message { created, ..message }));
                 }
             }
-            Encoding::Native => {
+            Encoding::Native | Encoding::Annotated { .. } => {
                 let plain = decompress(frame.compression, payload, limit)?;
                 let mut reader = Reader(&plain[..plain.len().min(limit)]);
-                let copied = (0..count).try_for_each(|_| expansion.copy(&mut reader));
-                let whole = copied.filter(|()| reader.0.is_empty());
-                whole.ok_or(RecordsError::Invalid("a message is malformed"))?;
+                for header in headers {
+                    let slice = next_slice(partition, &plain, &mut reader).ok_or(MALFORMED)?;
+                    let record = Self::of_slice(header, slice);
+                    let is_copied = count > 1 && plain.len() > SLICED_BYTES_MAX;
+                    records.push(if is_copied { record.detached() } else { record });
+                }
+                if !reader.0.is_empty() {
+                    return Err(MALFORMED.into());
+                }
             }
-            Encoding::Lost => (0..count).for_each(|_| expansion.push(ExtendedMessage::default())),
+            Encoding::Lost => records.extend(headers.map(|it| seal(it, Message::default()))),
         }
-        Ok(expansion.records)
+        Ok(records)
     }
 }
 
-impl Expansion {
-    /// Makes room for the next record, and returns its header.
-    fn reserve(&mut self, bytes: usize) -> Header {
-        if self.buffer.capacity() < bytes {
-            let rest = bytes * (self.count - self.records.len());
-            self.buffer = BytesMut::with_capacity(rest.min(SHARED_BUFFER_BYTES).max(bytes));
-        }
-        Header { offset: Offset(self.first.offset.0 + self.records.len() as u64), ..self.first }
-    }
-
-    fn push(&mut self, message: ExtendedMessage) {
-        let body = Body::Extended(message, BatchPosition::Last(None));
-        let header = self.reserve(body.estimated_size());
-        self.records.push(Record::seal_in(&mut self.buffer, self.partition, header, &body));
-    }
-
-    /// Adds the next message of a native pack, without decoding it.
-    fn copy(&mut self, reader: &mut Reader<'_>) -> Option<()> {
-        let [kind @ (KIND_MESSAGE | KIND_EXTENDED)] = reader.array()? else { return None };
-        let mut part = || reader.unsigned_varint().and_then(|bytes| reader.take(bytes as usize));
-        let frame = part()?;
-        let payload = part()?;
-        let header = self.reserve(HEADER_BYTES + 4 + frame.len() + payload.len());
-        let put_frame = |to: &mut BytesMut| to.extend_from_slice(frame);
-        let record =
-            Record::write(&mut self.buffer, self.partition, header, kind, 0, put_frame, payload);
-        self.records.push(record);
-        Some(())
-    }
+/// Takes the next message from `reader`, which is within `plain`, without decoding it.
+fn next_slice(partition: PartitionId, plain: &Bytes, reader: &mut Reader<'_>) -> Option<PackSlice> {
+    let [kind @ (KIND_PUBLISHED | KIND_BINARY)] = reader.array()? else { return None };
+    let frame_bytes = reader.unsigned_varint()?;
+    let from_frame = reader.0;
+    reader.take(frame_bytes as usize)?;
+    let payload_bytes = reader.unsigned_varint()?;
+    reader.take(payload_bytes as usize)?;
+    let bytes = plain.slice_ref(&from_frame[..from_frame.len() - reader.0.len()]);
+    Some(PackSlice { partition, kind, bytes, frame_bytes, payload_bytes, entry: OnceLock::new() })
 }
 
 impl From<RecordsError> for BadEntry {

@@ -2,15 +2,15 @@
 //!
 //! The frame has all that the state needs, including the writer and the hashes of the ids, so
 //! followers and recovery never decompress a pack. Kafka consumers and mirrors can get the payload
-//! as it is. For other readers, the shard makes ordinary records with [`Record::expand`]. The
-//! driver does not do that, because every cache hit would then be asynchronous.
+//! as it is. Other readers get slices of it from [`Record::expand`]. The shard calls that and not
+//! the driver, because every cache hit would otherwise be asynchronous.
 //!
 //! # Stored form
 //!
 //! The frame of a pack holds its encoding, its compression type, the size after decompression (at
-//! most 16 MiB), the writer's batch, the highest create time, and whether a message has none. For
-//! each message with an id, it adds the position, the id's hash, 16 bits of the slot, and the
-//! sequence number.
+//! most 16 MiB if it is compressed), the writer's batch, the highest create time, and whether a
+//! message has none. For each message with an id, it adds the position, the id's hash, 16 bits of
+//! the slot, and the sequence number.
 //!
 //! The payload after decompression depends on the encoding:
 //!
@@ -19,19 +19,26 @@
 //! - Native: for each message its kind (1 or 3), and its frame and payload, each after a varint
 //!   length
 //! - Lost: none; the messages are substitutes (P8c)
+//! - Annotated, with the lanes of generated ids and the messages' timings: as for native. It needs
+//!   feature level 11, and has its own kind of entry. So does a native pack with a priority, with
+//!   the copy of a tombstone, or above 16 MiB
 
 mod append;
+mod build;
 mod expand;
 
 pub(crate) use append::{Packing, Run};
-use bytes::{Bytes, BytesMut};
+pub(crate) use build::Staged;
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::delta::body_slot_prefix;
-use super::entry::{BadEntry, Body, HEADER_BYTES, Header, KIND_PACK, Record};
+use super::entry::{
+    BadEntry, EntryWriter, HEADER_BYTES, Header, KIND_PACK, KIND_PACK_11, Record, Timing,
+};
+use super::lanes::LaneBatch;
 use super::message::WriterBatch;
-use crate::ids::{IdHash, NUMBER_MAX, PartitionId, Sequence};
-use crate::records::{Compression, Records, compress, put_unsigned_varint};
+use crate::ids::{IdHash, NUMBER_MAX, PartitionId, Priority, Sequence};
+use crate::records::{Compression, Records, compress};
 use crate::time::WallTime;
 use crate::wire;
 
@@ -39,7 +46,8 @@ use crate::wire;
 pub const PACK_MESSAGES_MAX: u64 = 100_000;
 /// The maximum size of the messages of a pack, with payloads, keys and headers.
 pub(crate) const PACK_MESSAGE_BYTES_MAX: usize = 8 << 20;
-/// The maximum size of a pack's payload, compressed or not: a full batch, and its framing.
+/// The maximum size of a pack's payload: a full batch, and its framing. Only an uncompressed pack
+/// of feature level 11 may be larger.
 const PACK_BYTES_MAX: usize = 2 * PACK_MESSAGE_BYTES_MAX;
 
 /// A batch that is ready to be stored as one entry.
@@ -67,7 +75,8 @@ pub(super) struct PackFrame {
     pub(super) members: Vec<Member>,
 }
 
-#[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
+/// The order of the variants is the format.
+#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 enum Encoding {
     /// Kafka records. With `is_append_time`, `created_max` replaces their timestamps.
     Kafka { base_timestamp: i64, is_append_time: bool },
@@ -75,6 +84,26 @@ enum Encoding {
     Native,
     /// No payload: the messages are empty substitutes for lost ones (rule P8c).
     Lost,
+    /// As `Native`. Without `timings`, every message has the timing in the entry's header.
+    Annotated { lanes: Vec<LaneRun>, timings: Vec<TimingRun> },
+}
+
+/// Adjacent members whose ids belong to one batch of a lane.
+#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
+pub(super) struct LaneRun {
+    /// The range of the members, by their positions in the frame's list.
+    pub(super) first: u32,
+    pub(super) end: u32,
+    pub(super) batch: LaneBatch,
+}
+
+/// Adjacent messages with the same timing.
+#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
+pub(super) struct TimingRun {
+    pub(super) count: u32,
+    due: WallTime,
+    expires: Option<WallTime>,
+    priority: Priority,
 }
 
 /// The deduplication fields of a message in a pack.
@@ -147,43 +176,6 @@ impl Pack {
         })
     }
 
-    /// Packs messages, each with the hash of its id.
-    fn of_messages(messages: &[(Body, Option<IdHash>)], compression: Compression) -> Self {
-        let bytes = messages.iter().map(|(body, _)| body.estimated_size() - HEADER_BYTES).sum();
-        let mut plain = Vec::with_capacity(bytes);
-        let mut encoded = BytesMut::new();
-        let mut frame = PackFrame::new(Encoding::Native);
-        let mut payload_bytes = 0;
-        for (position, (body, id)) in (0..).zip(messages) {
-            let (kind, payload) = body.kind_and_payload();
-            encoded.clear();
-            body.put_frame(&mut encoded);
-            plain.push(kind);
-            for part in [&encoded[..], payload] {
-                put_unsigned_varint(&mut plain, part.len() as u64);
-                plain.extend_from_slice(part);
-            }
-            payload_bytes += payload.len();
-            let (sequence, created) = match body {
-                Body::Message(draft) => (draft.envelope.sequence.clone(), None),
-                Body::Extended(message, _) => (None, message.created),
-                Body::Note(_) => unreachable!("only messages are packed"),
-            };
-            frame.created_max = frame.created_max.max(created.unwrap_or_default());
-            frame.lacks_time |= created.is_none();
-            let slot_prefix = body_slot_prefix(*id, body);
-            frame.members.extend(id.map(|id| Member { position, id, slot_prefix, sequence }));
-        }
-        frame.plain_bytes = plain.len() as u32;
-        let (compression, payload) = compressed(compression, plain.into());
-        Self {
-            frame: PackFrame { compression, ..frame },
-            payload,
-            count: messages.len() as u32,
-            payload_bytes,
-        }
-    }
-
     /// The pack of another cluster's entry, without its writer, whose id has no meaning here.
     pub(super) fn detach(entry: &Record) -> Result<Self, BadEntry> {
         let (frame, payload) = PackFrame::open(entry)?;
@@ -221,13 +213,20 @@ impl Pack {
     /// Panics if the header is not that of a message without a delay.
     #[must_use]
     pub fn seal(&self, partition: PartitionId, header: Header) -> Record {
-        assert_eq!(header.timing.due, WallTime(0), "a pack cannot be delayed");
-        let frame = wire::encode(&self.frame);
-        let mut bytes =
-            BytesMut::with_capacity(HEADER_BYTES + 4 + frame.len() + self.payload.len());
-        let count = u64::from(self.count);
-        let put_frame = |to: &mut BytesMut| to.extend_from_slice(&frame);
-        Record::write(&mut bytes, partition, header, KIND_PACK, count, put_frame, &self.payload)
+        let mut entry = self.frame.begin_entry(header, self.count, self.payload.len());
+        entry.bytes.extend_from_slice(&self.payload);
+        entry.finish(partition)
+    }
+}
+
+impl TimingRun {
+    fn of_one(timing: Timing) -> Self {
+        let Timing { due, expires, priority } = timing;
+        Self { count: 1, due, expires, priority }
+    }
+
+    pub(super) fn timing(&self) -> Timing {
+        Timing { due: self.due, expires: self.expires, priority: self.priority }
     }
 }
 
@@ -244,6 +243,21 @@ impl PackFrame {
         }
     }
 
+    /// Encodes an entry with this frame, up to its payload.
+    fn begin_entry(&self, header: Header, count: u32, payload_bytes: usize) -> EntryWriter {
+        assert_eq!(header.timing.due, WallTime(0), "the header of a pack has no due time");
+        let frame = wire::encode(self);
+        let capacity = HEADER_BYTES + 4 + frame.len() + payload_bytes;
+        let mut entry = EntryWriter::new(header, self.kind(), count.into(), capacity);
+        entry.bytes.extend_from_slice(&frame);
+        entry.end_frame();
+        entry
+    }
+
+    fn kind(&self) -> u8 {
+        if matches!(self.encoding, Encoding::Annotated { .. }) { KIND_PACK_11 } else { KIND_PACK }
+    }
+
     /// Decodes the frame of a pack, and returns it with the payload.
     pub(super) fn open(record: &Record) -> Result<(Self, Bytes), BadEntry> {
         let (frame, payload) = record.frame_and_payload()?;
@@ -251,13 +265,35 @@ impl PackFrame {
         let count: u32 = record.count() as u32;
         let positions = frame.members.iter().map(|member| member.position).chain([count]);
         let is_own = |it: &WriterBatch| it.count == count && it.writer.sequence <= NUMBER_MAX;
-        if frame.plain_bytes as usize > PACK_BYTES_MAX
+        let may_be_large = frame.kind() == KIND_PACK_11 && frame.compression == Compression::None;
+        if frame.plain_bytes as usize > PACK_BYTES_MAX && !may_be_large
+            || frame.kind() != record.kind()
             || !positions.is_sorted_by(|one, next| one < next)
             || !frame.writer.as_deref().is_none_or(is_own)
+            || !frame.has_valid_runs(count)
         {
             return Err(BadEntry::Malformed("invalid frame of a pack".to_owned()));
         }
         Ok((frame, payload))
+    }
+
+    fn has_valid_runs(&self, count: u32) -> bool {
+        let Encoding::Annotated { lanes, timings } = &self.encoding else { return true };
+        let bounds = lanes.iter().flat_map(|run| [run.first as usize, run.end as usize]);
+        let timed: u64 = timings.iter().map(|run| u64::from(run.count)).sum();
+        bounds.chain([self.members.len()]).is_sorted()
+            && (timings.is_empty() || timed == u64::from(count))
+            && timings.iter().all(|run| run.count > 0)
+    }
+
+    /// Removes and returns the lanes and the timings.
+    pub(super) fn take_runs(&mut self) -> (Vec<LaneRun>, Vec<TimingRun>) {
+        match &mut self.encoding {
+            Encoding::Annotated { lanes, timings } => {
+                (std::mem::take(lanes), std::mem::take(timings))
+            }
+            Encoding::Kafka { .. } | Encoding::Native | Encoding::Lost => Default::default(),
+        }
     }
 
     /// The highest create time. A message without one counts with the time of the append.
@@ -274,9 +310,7 @@ fn compressed(compression: Compression, plain: Bytes) -> (Compression, Bytes) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::broker::log::{
-        BatchPosition, Draft, Envelope, ExtendedMessage, Gap, StateDelta, Timing,
-    };
+    use crate::broker::log::{Body, Gap, LaneId, Message, StateDelta};
     use crate::ids::{EntryIndex, Epoch, Offset};
 
     const PARTITION: PartitionId = PartitionId(3);
@@ -293,26 +327,41 @@ mod tests {
     }
 
     /// A message without an id or a payload, and a published one.
-    fn messages() -> [(Body, Option<IdHash>); 2] {
-        let id = "id".parse().expect("an id");
-        let key = Some("key".to_owned());
-        let envelope = Envelope { id, key, sequence: None, content_type: None, headers: vec![] };
-        let id = Some(envelope.id.hash());
-        let payload = vec![7; 300].into();
-        let empty = Body::Extended(ExtendedMessage::default(), BatchPosition::Last(None));
-        [(empty, None), (Body::Message(Draft { envelope, payload }), id)]
+    fn messages() -> [Staged; 2] {
+        let published = Message::published("id".parse().expect("an id"), vec![7; 300]);
+        [Message::default(), Message { key: Some("key".into()), ..published }].map(|message| {
+            let id = message.id.as_ref().map(|id| id.hash());
+            Staged { message, id, timing: Timing::default(), lane: None }
+        })
+    }
+
+    fn seal(messages: &[Staged], compression: Compression) -> Record {
+        let header = Header { timing: messages[0].timing, ..header(40) };
+        let is_level_11 = build::needs_level_11(messages, 0);
+        build::seal_messages(PARTITION, header, messages, None, compression, is_level_11).0
+    }
+
+    fn singles(messages: &[Staged]) -> Vec<Record> {
+        let single = |(offset, one): (u64, &Staged)| {
+            let header = Header { timing: one.timing, ..header(offset) };
+            Record::seal(PARTITION, header, &Body::Message(one.message.clone()))
+        };
+        (40..).zip(messages).map(single).collect()
     }
 
     #[test]
     fn pack_expands_to_the_entries_that_it_replaces() {
-        let singles =
-            [0, 1].map(|at| Record::seal(PARTITION, header(40 + at), &messages()[at as usize].0));
+        let singles = singles(&messages());
         for compression in Compression::ALL {
-            let sealed = Pack::of_messages(&messages(), compression).seal(PARTITION, header(40));
+            let sealed = seal(&messages(), compression);
             assert_eq!(sealed.len() < 300, compression != Compression::None);
             let pack = Record::open(PARTITION, sealed.bytes().clone()).expect("a valid entry");
-            assert_eq!((&pack, pack.end()), (&sealed, Offset(42)));
-            assert_eq!(pack.expand(PARTITION).as_deref(), Ok(&singles[..]));
+            assert_eq!((&pack, pack.end(), pack.kind()), (&sealed, Offset(42), KIND_PACK));
+            let slices = pack.expand(PARTITION).expect("a valid pack");
+            assert_eq!(slices, singles);
+            for (slice, single) in slices.iter().zip(&singles) {
+                assert_eq!((slice.len(), slice.body()), (single.len(), single.body()));
+            }
             let ids = |record| {
                 let delta = StateDelta::read(record).expect("a valid entry");
                 delta.identified().map(|it| (it.id, it.offset, it.slot_prefix)).collect::<Vec<_>>()
@@ -322,14 +371,48 @@ mod tests {
     }
 
     #[test]
+    fn reading_a_message_copies_nothing() {
+        let pack = seal(&messages(), Compression::None);
+        let slices = pack.expand(PARTITION).expect("a valid pack");
+        let message = slices[1].message().expect("a valid message").expect("a message");
+        assert!(pack.bytes().as_ptr_range().contains(&message.payload_bytes().as_ptr()));
+    }
+
+    #[test]
+    fn messages_keep_their_own_timings_and_lanes() {
+        let mut messages = messages();
+        let batch = LaneBatch { lane: LaneId::new("writer", 1), number: 2 };
+        messages[0].timing.expires = Some(WallTime(90));
+        messages[1].timing =
+            Timing { due: WallTime(30), expires: Some(WallTime(60)), priority: Priority::MAX };
+        messages[1].lane = Some(batch);
+
+        let sealed = seal(&messages, Compression::None);
+        let pack = Record::open(PARTITION, sealed.bytes().clone()).expect("a valid entry");
+        assert_eq!((pack.header(), pack.kind()), (sealed.header(), KIND_PACK_11));
+        assert_eq!(pack.header().timing, messages[0].timing);
+        let slices = pack.expand(PARTITION).expect("a valid pack");
+        assert_eq!(slices, singles(&messages));
+
+        let delta = StateDelta::read(&pack).expect("a valid entry");
+        let timings = [(Offset(40), messages[0].timing), (Offset(41), messages[1].timing)];
+        assert_eq!(delta.timings().collect::<Vec<_>>(), timings);
+        let generated: Vec<_> = delta.generated().map(|(it, ids)| (it, ids.len())).collect();
+        assert_eq!((generated, delta.chosen().count()), (vec![(batch, 1)], 0));
+    }
+
+    #[test]
     fn pack_that_misstates_its_content_is_malformed() {
         for compression in Compression::ALL {
-            let valid = Pack::of_messages(&messages(), compression);
+            let valid = Pack::detach(&seal(&messages(), compression)).expect("a valid pack");
             let sized = |plain_bytes| PackFrame { plain_bytes, ..valid.frame.clone() };
+            let timings = vec![TimingRun::of_one(Timing::default())];
+            let encoding = Encoding::Annotated { lanes: Vec::new(), timings };
             for pack in [
                 Pack { count: 1, ..valid.clone() },
                 Pack { count: 3, ..valid.clone() },
                 Pack { payload: valid.payload.slice(..20), ..valid.clone() },
+                Pack { frame: PackFrame { encoding, ..valid.frame.clone() }, ..valid.clone() },
                 Pack { frame: sized(100), ..valid.clone() },
                 Pack { frame: sized(u32::MAX), ..valid.clone() },
             ] {
@@ -349,7 +432,7 @@ mod tests {
             let records = entries.flat_map(|it| it.expand(PARTITION).expect("a valid entry"));
             let expired = records.filter(|it| it.header().timing.is_over(WallTime(5)));
             assert!(expired.map(|it| it.header().offset.0).eq(9..9 + count), "{count}");
-            assert!(!gap.holds_only_messages(true), "a pack may hide a control record");
+            assert!(!gap.holds_only_messages(), "a pack may hide a control record");
         }
     }
 }

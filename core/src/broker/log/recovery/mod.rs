@@ -21,7 +21,7 @@ use super::backfill::{BackfillState, LogPosition};
 use super::checkpoint::likely_needs_backfill;
 use super::dedup::DedupWindow;
 use super::delta::{DeltaKind, StateDelta};
-use super::entry::{BadEntry, KIND_PACK, Record};
+use super::entry::{BadEntry, Record};
 use super::holes::Holes;
 use super::id_queue::PREFETCHED_IDS;
 use super::producers::Producers;
@@ -64,8 +64,6 @@ pub struct Recovery {
     passed: RangeSet<EntryIndex>,
     /// Whether the batch of the last replayed entry continues.
     is_in_batch: bool,
-    /// Whether there is any sign of packs, so that a missing entry may hold many messages.
-    has_packs: bool,
     /// The entry of the last id list that was read.
     last_list: EntryIndex,
 }
@@ -113,7 +111,6 @@ impl Recovery {
         let position = (state.epoch, state.end, state.time);
         Self {
             partition,
-            has_packs: state.create_times.is_some(),
             state,
             next,
             position,
@@ -158,8 +155,6 @@ impl Recovery {
     /// Processes the next entry. Returns `false` once a corrupt entry has been found. The entries
     /// after that one are kept until it is repaired.
     pub fn feed(&mut self, index: EntryIndex, bytes: Bytes) -> bool {
-        // The kind of a damaged entry counts too: it may be the only pack.
-        self.has_packs |= bytes.get(1) == Some(&KIND_PACK);
         let entry =
             Record::open(self.partition, bytes).and_then(|record| match record.header().index {
                 found if found == index => ReplayEntry::of(&record),
@@ -195,7 +190,6 @@ impl Recovery {
         {
             self.update_window();
             self.state.dedup.load(&list, self.next);
-            self.has_packs |= list.has_packs();
             self.next = list.last.next();
             self.end = list.last.next();
         }

@@ -67,8 +67,7 @@ impl Recovery {
             return Some(*previous);
         }
         // The gap continues the epoch before it, unless it hides the `Start` of another one.
-        let hides_no_start =
-            next.epoch == gap.epoch.next() || gap.holds_only_messages(self.has_packs);
+        let hides_no_start = next.epoch == gap.epoch.next() || gap.holds_only_messages();
         hides_no_start.then_some(gap.epoch)
     }
 
@@ -129,7 +128,7 @@ impl Recovery {
         for gap in self.gaps(accepted) {
             let may_end_transactional_batch = self.is_in_batch
                 && (!self.state.transactions.is_empty() || self.uncommitted.iter().any(is_marker));
-            let is_harmless = gap.holds_only_messages(self.has_packs)
+            let is_harmless = gap.holds_only_messages()
                 && gap.indexes.end < self.end
                 && !may_end_transactional_batch;
             if gap.indexes.start != self.next || !is_harmless {
@@ -144,7 +143,7 @@ impl Recovery {
     }
 
     /// Describes the missing entries above the checkpoint. At the end of the log, all count as
-    /// messages or full packs, so that no offset is assigned twice.
+    /// full packs, so that no offset is assigned twice.
     pub(crate) fn gaps(&self, accepted: Epoch) -> Vec<Gap> {
         let mut missing = self.missing();
         missing.remove_below(self.state.applied.next());
@@ -156,9 +155,7 @@ impl Recovery {
 
             // The number of lost messages is unknown, so this is an upper bound. An intact entry
             // after the gap gives the exact end.
-            let messages_per_entry =
-                if self.has_packs || delta(end).is_some() { PACK_MESSAGES_MAX } else { 1 };
-            let latest = Offset(start.0 + (end.0 - first.0) * messages_per_entry);
+            let latest = Offset(start.0 + (end.0 - first.0) * PACK_MESSAGES_MAX);
             let (epoch, next_offset) = match delta(end) {
                 Some(next) if next.is_start() => (epoch.max(Epoch(1)), next.offset),
                 Some(next) => (next.epoch, next.offset),

@@ -24,7 +24,8 @@ use serde::{Deserialize, Serialize};
 use super::{BATCH_ITEMS_MAX, Routed};
 use crate::broker::command::{CommandResponse, PartitionCommand};
 use crate::broker::log::{
-    Draft, Envelope, PublishOptions, PublishRequest, RECORD_BYTES_MAX, Record, RedriveConditions,
+    Envelope, LaneBatch, PublishOptions, PublishRequest, RECORD_BYTES_MAX, Record,
+    RedriveConditions,
 };
 use crate::broker::request::{
     AckToken, Delivered, FetchFrom, FetchOptions, PrefetchOptions, Request, Response, Settlement,
@@ -69,6 +70,9 @@ pub(crate) struct RequestFrame {
     /// The conditions of the published messages that are redriven copies, by their positions.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) redrives: BTreeMap<usize, RedriveConditions>,
+    /// The lanes of the published messages. Each applies from its position up to that of the next.
+    #[serde(default, with = "compact", skip_serializing_if = "Vec::is_empty")]
+    pub(crate) lanes: Vec<(u32, Option<LaneBatch>)>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -305,7 +309,8 @@ fn split_request(peer_request: &PeerRequest) -> (RequestFrame, Vec<&Bytes>) {
     let PeerRequest { hops, timeout, leader_epochs, request } = peer_request;
     let mut rest = Vec::new();
     let mut redrives = BTreeMap::new();
-    let mut split = |item| split_message(item, &mut rest, &mut redrives);
+    let mut lanes = Vec::new();
+    let mut split = |item| split_message(item, &mut rest, &mut redrives, &mut lanes);
     let request = match &**request {
         Request::Publish(item) => RequestHead::Publish { message: split(item) },
         Request::PublishBatch(items, _) => {
@@ -349,6 +354,7 @@ fn split_request(peer_request: &PeerRequest) -> (RequestFrame, Vec<&Bytes>) {
         leader_epochs: leader_epochs.clone(),
         request,
         redrives,
+        lanes,
     };
     (frame, rest)
 }
@@ -365,9 +371,12 @@ pub fn decode_request(bytes: Bytes) -> Result<PeerRequest, BadFrame> {
     } else {
         RequestFrame::decode_level_10(&frame)?
     };
-    let RequestFrame { hops_left, hops_taken, timeout, leader_epochs, request, redrives } = frame;
+    let RequestFrame { hops_left, hops_taken, timeout, leader_epochs, request, redrives, lanes } =
+        frame;
     let mut join = |(position, message): (usize, WireMessage)| {
-        message.decode(&mut rest, redrives.get(&position).copied())
+        let begun = lanes.partition_point(|(first, _)| *first as usize <= position);
+        let lane = lanes[..begun].last().and_then(|(_, lane)| *lane);
+        message.decode(&mut rest, redrives.get(&position).copied(), lane)
     };
     let request = match request {
         RequestHead::Publish { message } => Request::Publish(join((0, message))?),
@@ -424,20 +433,27 @@ fn split_message<'a>(
     submission: &'a PublishRequest,
     rest: &mut Vec<&'a Bytes>,
     redrives: &mut BTreeMap<usize, RedriveConditions>,
+    lanes: &mut Vec<(u32, Option<LaneBatch>)>,
 ) -> WireMessage {
-    let PublishRequest { source, topic, draft: Draft { envelope, payload }, options } = submission;
-    let PublishOptions { ttl, delay, priority, expected, ref redrive } = *options;
+    let PublishRequest { source, topic, message, options } = submission;
+    let (Some(envelope), Some(payload)) = (Envelope::of(message), &message.payload) else {
+        panic!("a publish must have a published message");
+    };
+    let PublishOptions { ttl, delay, priority, expected, ref redrive, lane } = *options;
     let ttl = if is_planted("forward-drops-ttl") { None } else { ttl };
     let delay = if is_planted("forward-drops-delay") { Duration::ZERO } else { delay };
     let priority = if is_planted("forward-drops-priority") { Priority::NORMAL } else { priority };
     if let Some(conditions) = redrive {
         redrives.insert(rest.len(), **conditions);
     }
+    if lane != lanes.last().and_then(|(_, previous)| *previous) {
+        lanes.push((saturating_u32(rest.len()), lane));
+    }
     rest.push(payload);
     WireMessage {
         source: source.0,
         topic: topic.clone(),
-        envelope: envelope.clone(),
+        envelope,
         ttl,
         delay,
         priority: priority.number(),
@@ -451,10 +467,11 @@ impl WireMessage {
         self,
         rest: &mut Payloads,
         redrive: Option<RedriveConditions>,
+        lane: Option<LaneBatch>,
     ) -> Result<PublishRequest, BadFrame> {
         let Self { source, topic, envelope, ttl, delay, priority, expected, payload_bytes } = self;
-        let draft = Draft { envelope, payload: rest.take(payload_bytes)? };
-        if draft.estimated_size() > RECORD_BYTES_MAX {
+        let message = envelope.into_message(rest.take(payload_bytes)?);
+        if message.estimated_size() > RECORD_BYTES_MAX {
             return Err(malformed("a message exceeds the maximum record size"));
         }
         let priority =
@@ -464,8 +481,8 @@ impl WireMessage {
         Ok(PublishRequest {
             source,
             topic,
-            draft,
-            options: PublishOptions { ttl, delay, priority, expected, redrive },
+            message,
+            options: PublishOptions { ttl, delay, priority, expected, redrive, lane },
         })
     }
 }

@@ -1,11 +1,11 @@
 //! Leaders move to the zone of their clients, as far as the balance allows.
 
-use sprawl_core::broker::log::{Draft, PublishOptions, PublishRequest};
+use sprawl_core::broker::log::{Message, PublishOptions, PublishRequest};
 use sprawl_core::broker::request::{Request, Routed};
 use sprawl_core::cluster::load::ClientReport;
 
 use super::*;
-use crate::harness::{Disk, Node, draft, topic};
+use crate::harness::{Disk, Node, topic};
 
 const ZONES: [(&str, u32); 3] = [("a", 1), ("b", 1), ("c", 1)];
 
@@ -92,7 +92,7 @@ fn shards_estimate_the_bytes_of_publishes_and_pulls() {
     let message = |number: u32| PublishRequest {
         source: Source(1),
         topic: topic(),
-        draft: Draft { payload: vec![0_u8; 100_000].into(), ..draft(&number.to_string()) },
+        message: Message::published(number.to_string().parse().expect("an id"), vec![0; 100_000]),
         options: PublishOptions::default(),
     };
     node.request(Request::PublishBatch((0..5).map(message).collect(), Routed::default()));

@@ -1,6 +1,6 @@
 //! Dead letters whose topic is split while they are retried.
 
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::Message;
 use sprawl_core::ids::IdHash;
 
 use super::*;
@@ -24,7 +24,7 @@ fn progress(nodes: &mut BrokerCluster) -> ([usize; 2], u64) {
 }
 
 #[test]
-fn extended_dead_letter_is_stored_once_across_a_move() {
+fn binary_dead_letter_is_stored_once_across_a_move() {
     let mut binary = (0..=u8::MAX).map(|byte| vec![0xff, byte]);
     let binary = binary.find(|key| IdHash::of(key).slot() >> 63 == 1).expect("a key that moves");
     for key in [key_in(3).into_bytes(), binary] {
@@ -34,7 +34,7 @@ fn extended_dead_letter_is_stored_once_across_a_move() {
         if partition(&nodes, 0).leader == donor {
             nodes.commit(election(&nodes, 0));
         }
-        let message = ExtendedMessage { key: Some(key.into()), ..binary_message() };
+        let message = Message { key: Some(key.into()), ..binary_message() };
         nodes.send(1, request(batch(vec![message])));
         let tokens = vec![receive(&mut nodes)[0].token];
         // The dead letter is stored, but its source never learns that.

@@ -11,8 +11,8 @@ use sprawl_core::ids::{DiskId, IdHash, RequestId};
 
 use super::{cluster_with, election, finish_moves, switches};
 use crate::forwarding::{pull, subscribe};
-use crate::harness::cluster::brokers::{BrokerCluster, Link, id_of};
-use crate::harness::{subscription, topic};
+use crate::harness::cluster::brokers::{BrokerCluster, Link};
+use crate::harness::{id_of, subscription, topic};
 use crate::resize::keyed;
 
 const SEEDS: u64 = 24;

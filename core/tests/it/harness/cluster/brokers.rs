@@ -26,7 +26,7 @@ use sprawl_core::tasks::TaskHost;
 use sprawl_core::time::WallTime;
 
 use super::{Cluster, Member, Packet};
-use crate::harness::{Disk, Node, SHARDS, draft, registration};
+use crate::harness::{Disk, Node, SHARDS, id_of, plain_message, registration};
 use task_hosts::TaskTraffic;
 
 pub(crate) type BrokerCluster = Cluster<Broker>;
@@ -83,7 +83,7 @@ pub(crate) fn message(topic: &str, id: &str) -> PublishRequest {
     PublishRequest {
         source,
         topic: name(topic),
-        draft: draft(id),
+        message: plain_message(id),
         options: PublishOptions::default(),
     }
 }
@@ -434,13 +434,6 @@ impl BrokerCluster {
     /// Returns the targets of the calls made since the last use of this method.
     pub(crate) fn take_calls(&mut self) -> Vec<u128> {
         std::mem::take(&mut self.env.calls).into_iter().map(|(_, to, _)| to.0).collect()
-    }
-}
-
-pub(crate) fn id_of(record: &Record) -> String {
-    match record.body() {
-        Ok(sprawl_core::broker::log::Body::Message(draft)) => draft.envelope.id.to_string(),
-        other => panic!("expected a message, got {other:?}"),
     }
 }
 

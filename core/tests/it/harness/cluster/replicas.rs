@@ -7,9 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use sprawl_core::broker::log::{
-    ControlRecord, Draft, Envelope, Record, Recovery, Replica, WriteBatch,
-};
+use sprawl_core::broker::log::{ControlRecord, Message, Record, Recovery, Replica, WriteBatch};
 use sprawl_core::broker::replication::message::ReplicaMessage;
 use sprawl_core::broker::replication::{
     Action, Replication, ReplicationContext, Thresholds, TransferSlots,
@@ -533,12 +531,9 @@ impl ReplicaCluster {
             }
             // An id in the dedup window would not be stored again, so use a new one.
             let id = if ctx.replica.remembers(reused.hash()) { new } else { reused };
-            let hash = id.hash();
-            let envelope =
-                Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
-            let draft = Draft { envelope, payload: Bytes::from_static(b"payload") };
-            let records =
-                ctx.replica.append_batch(vec![(draft.into(), Some(hash))], &[], None, None, time);
+            let payload = Some(Bytes::from_static(b"payload"));
+            let message = Message { id: Some(id), payload, ..Message::default() };
+            let records = ctx.replica.append_unpacked(vec![message], None, time);
             index = Some(records[0].header().index);
             replication.appended(records, ctx);
         });

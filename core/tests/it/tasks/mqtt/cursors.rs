@@ -30,7 +30,7 @@ impl Fixture {
 
     fn publish_with_delay(&mut self, topic: &str, delay: Duration) {
         let mut request = brokers::message("t", "late");
-        request.draft = message(topic).to_draft(request.draft.envelope.id.clone());
+        request.message = message(topic).to_published(request.id().clone());
         request.options.delay = delay;
         self.cluster.request(1, Request::Publish(request));
     }

@@ -31,7 +31,7 @@ fn filled(nodes: u128, count: usize) -> (Fixture, Arc<MemoryPages>) {
     fixture.ask(SessionRequest::Watch(watch));
     for number in 0..count {
         let mut request = crate::harness::cluster::brokers::message("t", &format!("m{number}"));
-        request.draft = value(number, VALUE_BYTES).to_draft(request.draft.envelope.id.clone());
+        request.message = value(number, VALUE_BYTES).to_published(request.id().clone());
         fixture.cluster.request(1, Request::Publish(request));
     }
     fixture.cluster.advance(Duration::from_secs(2));

@@ -7,11 +7,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use sprawl_core::broker::command::APPEND_BATCH_MESSAGES_MAX;
-use sprawl_core::broker::log::{ExtendedMessage, WriterSequence};
+use sprawl_core::broker::log::{AppendOptions, Message, WriterSequence};
 use sprawl_core::ids::TopicName;
 use sprawl_core::time::WallTime;
-use sprawl_server_formats::duration;
+use sprawl_server_formats::duration::{self, Span};
 use sprawl_server_service::messages::append::NewBatch;
+use sprawl_server_service::messages::publish::{parse_delay, parse_priority};
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
@@ -78,6 +79,18 @@ struct AppendMessage<'a> {
     /// Time at which the producer created the message (RFC 3339).
     #[schema(format = DateTime)]
     create_time: Option<String>,
+    /// Time to live, after which the message is no longer delivered. Defaults to the topic's `ttl`.
+    #[schema(value_type = Option<schema::Span>, inline)]
+    ttl: Option<Span>,
+    /// Delay before the message is delivered to subscriptions.
+    #[schema(value_type = Option<schema::Span>, inline)]
+    delay: Option<Span>,
+    /// RFC 3339 time from which the message is delivered to subscriptions, instead of `delay`.
+    deliver_at: Option<String>,
+    /// Delivery priority for subscriptions, from 0 to 9. Defaults to 4.
+    #[serde(default, deserialize_with = "integer::optional")]
+    #[schema(minimum = 0, maximum = 9)]
+    priority: Option<u64>,
 }
 
 /// A header. Without a value, it is null.
@@ -159,7 +172,8 @@ pub(crate) async fn append(
     let buffered = body::read(&service, request).await.map_err(not_stored)?;
     let permit = service.messages().admit(&caller, buffered.bytes.len()).await;
     let permit = permit.map_err(Problem::from).map_err(not_stored)?;
-    let batch = parse_batch(topic.clone(), partition, &buffered.bytes).map_err(not_stored)?;
+    let batch =
+        parse_batch(&service, topic.clone(), partition, &buffered.bytes).map_err(not_stored)?;
     let count = batch.messages.len();
     let appended = service.messages().append(&caller, &permit, batch).await.map_err(|error| {
         let stored = if error.may_be_stored() { Stored::Unknown } else { Stored::No };
@@ -174,12 +188,26 @@ pub(crate) async fn append(
 }
 
 /// Parses a request body. Nested objects are decoded one by one, each within its own limits.
-fn parse_batch(topic: TopicName, partition: u32, body: &Bytes) -> Result<NewBatch, Problem> {
+fn parse_batch(
+    service: &Service,
+    topic: TopicName,
+    partition: u32,
+    body: &Bytes,
+) -> Result<NewBatch, Problem> {
     let append: Append<'_> = decode::parse_with_raw_fields(body, &["messages"])?;
-    let messages = parse_list("messages", &append.messages.0, |json| parse_message(body, json))?;
+    let parse = |json: &[u8]| parse_message(service, body, json);
+    let (messages, options) =
+        parse_list("messages", &append.messages.0, parse)?.into_iter().unzip();
     let writer = append.writer.map(parse_writer).transpose();
     let writer = writer.map_err(|problem| problem.about("writer"))?;
-    Ok(NewBatch { topic, partition, messages, writer, expected_offset: append.expected_offset })
+    Ok(NewBatch {
+        topic,
+        partition,
+        messages,
+        options,
+        writer,
+        expected_offset: append.expected_offset,
+    })
 }
 
 /// Parses each item of the list in `field`. An error names the item.
@@ -195,28 +223,37 @@ fn parse_list<T>(
 }
 
 /// Parses the message in `json`, which must be a slice of `body`.
-fn parse_message(body: &Bytes, json: &[u8]) -> Result<ExtendedMessage, Problem> {
+fn parse_message(
+    service: &Service,
+    body: &Bytes,
+    json: &[u8],
+) -> Result<(Message, AppendOptions), Problem> {
     let message: AppendMessage<'_> =
         decode::parse_with_raw_fields(json, &["payload", "payload_base64"])?;
     let payload = message.payload.map(|value| json_payload(body, value)).transpose()?;
     let headers = match (message.headers, message.header_list) {
         (Some(_), Some(_)) => return Err(exclusive("headers", "header_list")),
         (None, Some(list)) => parse_list("header_list", &list, parse_header)?,
-        (headers, None) => {
-            let headers = headers.unwrap_or_default().0.into_iter();
-            headers.map(|(name, value)| (name, Some(value.into()))).collect()
-        }
+        (headers, None) => Message::text_headers(headers.unwrap_or_default().0),
     };
     let id = message.id.map(|id| id.0.parse().map_err(|error| Problem::invalid("id", error)));
-    Ok(ExtendedMessage {
+    let delay = message.delay.map(|span| span.0).unwrap_or_default();
+    let options = AppendOptions {
+        ttl: message.ttl.map(|span| span.0),
+        delay: parse_delay(delay, message.deliver_at.as_deref(), service)?,
+        priority: message.priority.map(parse_priority).transpose()?.unwrap_or_default(),
+        tombstone_copy: None,
+    };
+    let message = Message {
         id: id.transpose()?,
         key: either("key", message.key.map(|key| key.0.into()), "key_base64", message.key_base64)?,
         content_type: message.content_type,
         headers,
         created: message.create_time.as_deref().map(parse_create_time).transpose()?,
         payload: either("payload", payload, "payload_base64", message.payload_base64)?,
-        tombstone_copy: None,
-    })
+        ..Message::default()
+    };
+    Ok((message, options))
 }
 
 fn parse_header(json: &[u8]) -> Result<(String, Option<Bytes>), Problem> {

@@ -6,9 +6,10 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use sprawl_core::broker::routing::BATCH_ITEMS_MAX;
 use sprawl_server_service::messages::admission::Permit;
+use sprawl_server_service::messages::lanes::ClientLane;
 use sprawl_server_service::{Caller, Service};
 
-use super::publish::{Published, outcome};
+use super::publish::{Published, header_value, outcome};
 use super::submission::Publish;
 use super::{binary_publish, submission};
 use crate::api::codec::body::BufferedBody;
@@ -29,6 +30,13 @@ type Outcome = Result<Published, Problem>;
 /// `Accept: application/x-ndjson`, the response has one result per line instead of an array.
 #[utoipa::path(
     post, path = "/publish/batch", tag = "messages",
+    params(
+        ("Sprawl-Writer" = Option<String>, Header,
+            description = "`NAME/LANE/NUMBER`, as the SDKs send it. Ids of the form `NAME-SUFFIX` \
+                 are then remembered until the lane sends a higher number, for up to two minutes, \
+                 however busy the partition is. Repeat the header in every retry; a lower number \
+                 gets 409"),
+    ),
     request_body(content = Vec<Publish>, description =
         "Up to 10,000 messages, as a JSON array or as consecutive JSON objects (NDJSON or \
          indented)"),
@@ -52,16 +60,20 @@ pub(crate) async fn publish_batch(
 ) -> Result<Response, Problem> {
     let reject_batch = |problem: Problem| problem.of_publish(None, Stored::No);
     query.and_then(|query| query.finish("")).map_err(reject_batch)?;
+    let lane = header_value(request.headers(), "sprawl-writer").map_err(reject_batch)?;
+    let lane = lane.map(|text| ClientLane::parse(&text, &caller)).transpose();
+    let lane = lane.map_err(Problem::from).map_err(reject_batch)?;
     let is_binary = has_binary_body(request.headers());
     let wants_lines = prefers_lines(request.headers());
     let buffered = body::read(&service, request).await.map_err(reject_batch)?;
     let permit = service.messages().admit(&caller, buffered.bytes.len()).await;
     let permit = permit.map_err(Problem::from).map_err(reject_batch)?;
     let outcomes = if is_binary {
-        binary_publish::publish_all(&service, &caller, &permit, &buffered.bytes).await
+        binary_publish::publish_all(&service, &caller, &permit, lane.as_ref(), &buffered.bytes)
+            .await
     } else {
         let parts = decode_all(&buffered.bytes).map_err(reject_batch)?;
-        publish_all(&service, &caller, &permit, &buffered, parts).await
+        publish_all(&service, &caller, &permit, lane.as_ref(), &buffered, parts).await
     };
     let outcomes = outcomes.map_err(reject_batch)?;
     Ok(match format {
@@ -91,6 +103,7 @@ async fn publish_all(
     service: &Service,
     caller: &Caller,
     permit: &Permit,
+    lane: Option<&ClientLane>,
     buffered: &BufferedBody,
     parts: Vec<Decoded<'_>>,
 ) -> Result<Vec<Outcome>, Problem> {
@@ -101,7 +114,7 @@ async fn publish_all(
         match decoded.and_then(|one| submission::prepare(service, caller, &buffered.bytes, one)) {
             Ok(item) => {
                 submitted.push(at);
-                items.push(item);
+                items.push(item.in_lane(lane));
                 outcomes.push(None);
             }
             Err(problem) => {

@@ -12,6 +12,7 @@ use sprawl_server_formats::binary_batch::{
 };
 use sprawl_server_formats::duration::SPAN_MAX;
 use sprawl_server_service::messages::admission::Permit;
+use sprawl_server_service::messages::lanes::ClientLane;
 use sprawl_server_service::messages::publish::{NewMessage, PreparedMessage};
 use sprawl_server_service::{Caller, Service};
 
@@ -32,6 +33,7 @@ pub(super) async fn publish_all(
     service: &Service,
     caller: &Caller,
     permit: &Permit,
+    lane: Option<&ClientLane>,
     body: &Bytes,
 ) -> Result<Vec<Result<Published, Problem>>, Problem> {
     let items = decode_publish(body).map_err(undecodable)?;
@@ -40,7 +42,7 @@ pub(super) async fn publish_all(
     for (at, item) in items.into_iter().enumerate() {
         match prepare(service, caller, body, &item) {
             Ok(message) => {
-                messages.push(message);
+                messages.push(message.in_lane(lane));
                 rejections.push(None);
             }
             Err(problem) => {

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use axum::http::StatusCode;
 use axum::response::Response;
-use sprawl_core::broker::log::{BadEntry, Body, Draft, Record};
+use sprawl_core::broker::log::{BadEntry, Record};
 use sprawl_core::broker::request::ClientToken;
 use sprawl_core::ids::{MessageId, Priority, TopicName};
 use sprawl_server_formats::binary_batch::{FetchPosition, MessagesEncoder, StoredMessage};
@@ -67,9 +67,12 @@ fn push(
     delivery: Option<(u32, &str)>,
 ) -> Result<(), BadEntry> {
     let header = record.header();
-    let body = record.body()?;
+    let Some(message) = record.message()? else {
+        return Err(BadEntry::Malformed("expected a message, found a control record".to_owned()));
+    };
+    let headers = message.headers.iter();
     let timing = header.timing;
-    let base = StoredMessage {
+    encoder.push(&StoredMessage {
         partition,
         offset: header.offset.0,
         timestamp: header.time.0,
@@ -78,40 +81,13 @@ fn push(
         expires_at: timing.expires.map(|time| time.0),
         priority: (timing.priority != Priority::NORMAL).then_some(timing.priority.number()),
         delivery,
-        ..StoredMessage::default()
-    };
-    let message = match &body {
-        Body::Message(Draft { envelope, payload }) => {
-            let headers = envelope.headers.iter();
-            StoredMessage {
-                id: Some(envelope.id.as_str()),
-                key: envelope.key.as_deref().map(str::as_bytes),
-                content_type: envelope.content_type.as_deref(),
-                headers: headers
-                    .map(|(name, text)| (name.as_str(), Some(text.as_bytes())))
-                    .collect(),
-                sequence: envelope.sequence.as_ref().map(|one| (one.producer.as_str(), one.number)),
-                payload: Some(&payload[..]),
-                ..base
-            }
-        }
-        Body::Extended(message, _) => {
-            let headers = message.headers.iter();
-            StoredMessage {
-                id: message.id.as_ref().map(MessageId::as_str),
-                key: message.key.as_deref(),
-                content_type: message.content_type.as_deref(),
-                headers: headers.map(|(name, value)| (name.as_str(), value.as_deref())).collect(),
-                create_time: message.created.map(|time| time.0),
-                payload: message.payload.as_deref(),
-                ..base
-            }
-        }
-        Body::Note(_) => {
-            let reason = "expected a message, found a control record";
-            return Err(BadEntry::Malformed(reason.to_owned()));
-        }
-    };
-    encoder.push(&message);
+        id: message.id.as_ref().map(MessageId::as_str),
+        key: message.key.as_deref(),
+        content_type: message.content_type.as_deref(),
+        headers: headers.map(|(name, value)| (name.as_str(), value.as_deref())).collect(),
+        sequence: message.sequence.as_ref().map(|one| (one.producer.as_str(), one.number)),
+        create_time: message.created.map(|time| time.0),
+        payload: message.payload.as_deref(),
+    });
     Ok(())
 }

@@ -226,7 +226,7 @@ pub(crate) async fn publish_raw(
 }
 
 /// Returns the value of a header that may appear at most once.
-fn header_value(headers: &HeaderMap, name: &str) -> Result<Option<String>, Problem> {
+pub(super) fn header_value(headers: &HeaderMap, name: &str) -> Result<Option<String>, Problem> {
     let text = |value: &HeaderValue| {
         std::str::from_utf8(value.as_bytes()).map(str::to_owned).map_err(|_| {
             Problem::new(Kind::Malformed, format!("{name}: the header value is not UTF-8"))

@@ -10,7 +10,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use memchr::memmem;
 use serde::Serialize;
-use sprawl_core::broker::log::{BadEntry, ExtendedMessage};
+use sprawl_core::broker::log::{self, BadEntry};
 use sprawl_core::broker::request::FetchFrom;
 use sprawl_core::ids::{Offset, TopicName};
 use sprawl_server_service::messages::fetch::{FetchRequest, MESSAGES_MAX};
@@ -190,7 +190,7 @@ impl Search {
         })
     }
 
-    fn matches(&self, message: &ExtendedMessage, decoded: Option<&str>) -> bool {
+    fn matches(&self, message: &log::Message, decoded: Option<&str>) -> bool {
         let has = |bytes: &[u8]| {
             let text = lower_case(bytes);
             memmem::find(&text, &self.needle).is_some()

@@ -74,6 +74,9 @@ routes! {
     "/topics/{topic}/partitions/{partition}/append" {
         POST + query => messages::append::append, Topic(Publish), None;
     }
+    "/topics/{topic}/routes" {
+        GET => topics::routes::topic_routes, Topic(Publish), None;
+    }
     "/topics/{topic}/search" {
         GET + query => messages::search::search_messages, Topic(Consume), None;
     }

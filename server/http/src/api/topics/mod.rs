@@ -3,6 +3,7 @@
 mod auto_split;
 pub(crate) mod config;
 pub(crate) mod resize;
+pub(crate) mod routes;
 
 use axum::extract::State;
 use axum::http::StatusCode;

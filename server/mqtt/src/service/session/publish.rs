@@ -15,12 +15,11 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use sprawl_core::broker::log::Draft;
 use sprawl_core::cluster::access::Action;
 use sprawl_core::ids::{MessageId, TopicName};
 use sprawl_core::tasks::mqtt::{MqttMessage, Operation};
 use sprawl_core::zoo::is_planted;
-use sprawl_server_service::messages::publish::{NewMessage, PreparedMessage};
+use sprawl_server_service::messages::publish::{NewMessage, PreparedMessage, PublishOutcome};
 use sprawl_server_service::quotas::Write;
 use sprawl_server_service::{Caller, ServiceError};
 use tokio::time::Instant;
@@ -43,7 +42,7 @@ impl Mqtt {
         message: &MqttMessage,
     ) -> Result<TopicName, SessionFailure> {
         self.admit_retained(&[message]).await?.into_iter().collect::<Result<(), _>>()?;
-        let stored = [message.to_extended()];
+        let stored = [message.to_appended()];
         // Each attempt checks the grant, which may be revoked during the wait for a quota.
         let admit = || async {
             let topic = self.check_mqtt_message(caller, client, message).await?;
@@ -59,8 +58,7 @@ impl Mqtt {
         client: &str,
         message: &MqttMessage,
     ) -> Result<TopicName, ServiceError> {
-        let mut prepared =
-            self.prepare_mqtt_message(caller, client, message, self.new_message_id())?;
+        let mut prepared = self.prepare_mqtt_message(caller, client, message, None)?;
         self.service.messages().check_schemas(std::slice::from_mut(&mut prepared)).await;
         prepared.into_schema_check()?;
         Ok(self.settings().topic_of(&message.topic).clone())
@@ -71,20 +69,24 @@ impl Mqtt {
         caller: &Caller,
         client: &str,
         message: &MqttMessage,
-        id: MessageId,
+        id: Option<&MessageId>,
     ) -> Result<PreparedMessage, ServiceError> {
         let caller = self.acting(caller, client, Action::Publish, message.topic.as_str())?;
-        let Draft { envelope, payload } = message.to_draft(id);
-        let deletes_retained = message.retain && payload.is_empty();
+        let stored = message.to_appended();
+        let headers = stored.headers.into_iter().map(|(name, value)| {
+            let text = String::from_utf8(value.unwrap_or_default().into());
+            (name, text.expect("the headers of an MQTT message are text"))
+        });
+        let deletes_retained = message.retain && message.payload.is_empty();
         let ttl = message.expiry_secs.map(|secs| Duration::from_secs(secs.into()));
         let message = NewMessage {
             ttl,
             topic: self.settings().topic_of(&message.topic).to_string(),
-            payload,
-            id: Some(envelope.id.to_string()),
-            key: envelope.key,
-            content_type: envelope.content_type,
-            headers: envelope.headers,
+            payload: stored.payload.unwrap_or_default(),
+            id: id.map(MessageId::to_string),
+            key: Some(message.topic.to_string()),
+            content_type: stored.content_type,
+            headers: headers.collect(),
             ..NewMessage::default()
         };
         let prepared = self.service.messages().prepare(&caller, message)?;
@@ -119,7 +121,8 @@ impl SessionContext {
     }
 
     async fn store(&self, messages: &[&MqttMessage]) -> Result<Vec<Outcome>, SessionFailure> {
-        let ids: Vec<MessageId> = messages.iter().map(|_| self.mqtt.new_message_id()).collect();
+        // The first attempt leaves the id to the node, which keeps it in a lane (rule D9).
+        let mut ids: Vec<Option<MessageId>> = vec![None; messages.len()];
         // An outcome is open while it is a transient error. All start that way, so the first round
         // sends every message, and later rounds only those that may still succeed.
         let mut outcomes: Vec<Outcome> = vec![Err(ServiceError::timed_out()); messages.len()];
@@ -133,7 +136,7 @@ impl SessionContext {
             let mut batch = Vec::new();
             let mut bytes = 0;
             for (at, outcome) in outcomes.iter_mut().enumerate().filter(|(_, one)| is_open(one)) {
-                let id = ids[at].clone();
+                let id = ids[at].as_ref();
                 match self.mqtt.prepare_mqtt_message(&self.caller, &self.client, messages[at], id) {
                     Ok(prepared) => {
                         bytes += messages[at].payload.len();
@@ -143,8 +146,18 @@ impl SessionContext {
                     Err(error) => *outcome = Err(error),
                 }
             }
-            for (at, outcome) in places.into_iter().zip(self.submit(batch, bytes).await) {
-                outcomes[at] = outcome;
+            match self.submit(batch, bytes).await {
+                Ok(published) => {
+                    for (at, one) in places.into_iter().zip(published) {
+                        ids[at] = Some(one.id);
+                        outcomes[at] = one.result.map(drop);
+                    }
+                }
+                Err(error) => {
+                    for at in places {
+                        outcomes[at] = Err(error.clone());
+                    }
+                }
             }
             // No retry may overtake a refused message that the client will send again.
             let mut refusal = None;
@@ -184,20 +197,16 @@ impl SessionContext {
         Ok(Operation::Publish { packet_id, topic, message: Box::new(message) })
     }
 
-    async fn submit(&self, batch: Vec<PreparedMessage>, bytes: usize) -> Vec<Outcome> {
-        let count = batch.len();
-        if count == 0 {
-            return Vec::new();
+    /// An error means that no message of the batch has been submitted.
+    async fn submit(
+        &self,
+        batch: Vec<PreparedMessage>,
+        bytes: usize,
+    ) -> Result<Vec<PublishOutcome>, ServiceError> {
+        if batch.is_empty() {
+            return Ok(Vec::new());
         }
-        let published = match self.mqtt.service.messages().admit(&self.caller, bytes).await {
-            Ok(permit) => {
-                self.mqtt.service.messages().publish_batch(&self.caller, &permit, batch).await
-            }
-            Err(error) => Err(error),
-        };
-        match published {
-            Ok(outcomes) => outcomes.into_iter().map(|one| one.result.map(drop)).collect(),
-            Err(error) => vec![Err(error); count],
-        }
+        let permit = self.mqtt.service.messages().admit(&self.caller, bytes).await?;
+        self.mqtt.service.messages().publish_batch(&self.caller, &permit, batch).await
     }
 }

@@ -103,7 +103,7 @@ impl OpenStore {
             // A sync by another thread then finds the volume full too.
             disk.has_failed |= !fits;
             // The model gets the batch first, because a crash may leave it on the disk.
-            disk.accept(batch);
+            disk.accept(0, batch);
             (!fits).then(|| disk.rng.range(bytes / 2, bytes + FRAME_HEADER_BYTES))
         };
         self.state().is_writing = true;
@@ -136,7 +136,7 @@ impl OpenStore {
         };
         let store = self.store.clone();
         self.scheduler.run(move || store.sync()).await?;
-        self.disk.lock().on_synced(written);
+        self.disk.lock().on_synced(0, written);
         self.request(&self.is_marker_sync_requested, MARKER_DELAY, |store| {
             drop(store.sync_marker())
         });

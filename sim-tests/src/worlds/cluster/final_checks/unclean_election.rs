@@ -6,8 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use sprawl_core::broker::log::{Draft, Envelope, PublishOptions, PublishRequest};
+use sprawl_core::broker::log::{Message, PublishOptions, PublishRequest};
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{DeletionRule, Partition};
@@ -134,13 +133,10 @@ impl Publisher {
 
     fn next(&self) -> Request {
         let id = format!("unclean-{}", self.sent).parse().expect("a valid id");
-        let envelope =
-            Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
-        let draft = Draft { envelope, payload: Bytes::new() };
         Request::Publish(PublishRequest {
             source: Source(STREAM),
             topic: self.topic.clone(),
-            draft,
+            message: Message::published(id, ""),
             options: PublishOptions::default(),
         })
     }

@@ -1,8 +1,10 @@
 //! Clients that append atomic batches. A writer retries, skips ahead, repeats old batches, and
 //! starts new epochs while a batch is still in doubt.
 
+use std::time::Duration;
+
 use sprawl_core::broker::command::{AppendBatch, Command, CommandResponse};
-use sprawl_core::broker::log::{ExtendedMessage, WriterSequence};
+use sprawl_core::broker::log::{AppendOptions, Message, WriterSequence};
 use sprawl_core::cluster::metadata::Partition;
 use sprawl_core::error::{AppendError, Refused};
 use sprawl_core::ids::{Offset, Source};
@@ -15,11 +17,16 @@ use crate::invariants::wording;
 const LARGE_BYTES: usize = 400 << 10;
 /// A large batch is every tenth of a client's first epoch, from the third on.
 const LARGE_INTERVAL: u64 = 10;
+/// A TTL that outlasts every run and every clock jump.
+const LONG_TTL: Duration = Duration::from_secs(30 * 24 * 3_600);
+/// The header that carries a message's TTL to another node at feature level 10, in seconds.
+const TTL_HEADER: &str = "mqtt-message-expiry";
 
 /// The batches of one client. A batch depends only on its epoch and number, so a retry repeats it.
 struct Batches {
     client: u64,
     large: u64,
+    mixes_ttls: bool,
 }
 
 impl Batches {
@@ -37,26 +44,37 @@ impl Batches {
 
     fn batch(&self, tag: BatchTag, expected_offset: Option<Offset>) -> AppendBatch {
         let bytes = if self.is_large(tag) { LARGE_BYTES } else { 150 };
-        let message = |index: u64| ExtendedMessage {
+        let message = |index: u64| Message {
             key: Some(tag.key(index).into()),
             headers: vec![("null".to_owned(), None)],
             payload: (index < 3).then(|| vec![index as u8; bytes].into()),
-            ..ExtendedMessage::default()
+            ..Message::default()
         };
         let id = format!("w{}", self.client).parse().expect("the writer id is valid");
         let writer = WriterSequence { id, epoch: tag.epoch, sequence: tag.sequence };
-        AppendBatch {
+        let mut batch = AppendBatch {
             writer: (tag.epoch > 0).then_some(writer),
             expected_offset,
             ..AppendBatch::new(Source(self.client), (0..tag.count).map(message).collect())
+        };
+        if self.mixes_ttls {
+            let seconds = LONG_TTL.as_secs().to_string();
+            batch.messages[0].headers.push((TTL_HEADER.to_owned(), Some(seconds.into())));
+            batch.options = vec![AppendOptions::default(); batch.messages.len()];
+            batch.options[0].ttl = Some(LONG_TTL);
         }
+        batch
     }
 }
 
 impl Client {
     /// Appends until the workload drains. Without `is_writer`, each batch is sent once.
     pub(super) async fn append(mut self, is_writer: bool) {
-        let batches = Batches { client: self.number, large: self.shared.plan.large_batches };
+        let batches = Batches {
+            client: self.number,
+            large: self.shared.plan.large_batches,
+            mixes_ttls: self.shared.plan.mixes_ttls,
+        };
         let mut epoch = u64::from(is_writer);
         let mut next = 0;
         let mut is_stored = false;

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::broker::command::{AppendBatch, Command};
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::Message;
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::metadata::Partition;
 use sprawl_core::ids::{Offset, Source};
 
 use super::TAILING;
 use super::client::Client;
-use super::publishing::{draft, publish_request};
+use super::publishing::{new_message, publish_request};
 use crate::invariants::groups::{TABLE_TOPIC, check_page};
 use crate::worlds::cluster::groups_plan::MemberPlan;
 use crate::worlds::cluster::messaging::fetch;
@@ -44,8 +44,8 @@ impl Client {
                 }
                 3 | 4 => {
                     let (key, value) = self.sample_row();
-                    let mut message = draft(format!("t{round}"), Some(key));
-                    message.payload = value.unwrap_or_default();
+                    let mut message = new_message(format!("t{round}"), Some(key));
+                    message.payload = Some(value.unwrap_or_default());
                     let publish = publish_request(self.number, TABLE_TOPIC, message);
                     self.request(Request::Publish(publish)).await;
                 }
@@ -55,10 +55,10 @@ impl Client {
     }
 
     async fn append_rows(&mut self, partition: &Partition) {
-        let message = |(key, payload): (String, _)| ExtendedMessage {
+        let message = |(key, payload): (String, _)| Message {
             key: Some(key.into()),
             payload,
-            ..ExtendedMessage::default()
+            ..Message::default()
         };
         let count = self.rng.range(1, BATCH_MAX);
         let batch = AppendBatch::new(

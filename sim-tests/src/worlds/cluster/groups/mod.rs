@@ -21,7 +21,7 @@ use sprawl_core::cluster::metadata::Partition;
 use sprawl_core::ids::{MemberId, TopicName};
 
 use client::Client;
-pub(super) use publishing::{draft, publish_request};
+pub(super) use publishing::{new_message, publish_request};
 
 use super::endpoints::Endpoints;
 use super::groups_plan::GroupsPlan;

@@ -14,7 +14,7 @@ use sprawl_io::handle::NodeHandle;
 
 use super::{GroupWorkload, ORDERED, PLAIN, SEEKING, name};
 use crate::invariants::groups::{
-    BATCH_TOPIC, KEYED_TOPIC, TABLE_TOPIC, check_page, undeleted_offsets,
+    BATCH_TOPIC, BatchTag, KEYED_TOPIC, TABLE_TOPIC, check_page, undeleted_offsets,
 };
 use crate::worlds::cluster::messaging::fetch;
 
@@ -54,7 +54,12 @@ impl GroupWorkload {
             let log = history.logs.messages(old.id);
             let name = format!("restored {topic}/{number}");
             check_page(&name, log, old.config.compaction, Offset(0)..end, &records, &self.findings);
-            if log.iter().take(end.0 as usize).next_back().is_some_and(Record::is_continued) {
+            // A message of a pack does not show that its batch continues, but its key does.
+            let is_inside_batch = |last: &Record| {
+                last.is_continued()
+                    || topic.as_str() == BATCH_TOPIC && BatchTag::continues_after(last)
+            };
+            if log.iter().take(end.0 as usize).next_back().is_some_and(is_inside_batch) {
                 self.findings.violated("BatchIsAtomic", format!("{name} ends inside a batch"));
             }
         }

@@ -29,6 +29,7 @@ use super::Outcome;
 use super::final_checks::{divergence, wait_until};
 use super::observer::ClusterObserver;
 use super::plan::{ClusterPlan, LinkPlan};
+use super::small_limits::SmallLimits;
 use super::world::World;
 use crate::invariants::Findings;
 use crate::plan::{DiskLatency, SimRng};
@@ -93,6 +94,7 @@ impl ClusterPlan {
             older_bytes: 1 << 20,
             older_rate: 0,
             subscribers: Vec::new(),
+            limits: SmallLimits::of_http(seed),
             waits: None,
             http: Some(http),
             ..basic

@@ -16,7 +16,7 @@ use sprawl_core::ids::{Offset, PartitionId, TopicName};
 use super::abandoned::Abandoned;
 use super::client::Client;
 use crate::invariants::wording;
-use crate::worlds::cluster::groups::{draft, publish_request};
+use crate::worlds::cluster::groups::{new_message, publish_request};
 
 /// The payload limit that an administrator sets.
 const PAYLOAD_BYTES_MAX: u32 = 100;
@@ -124,7 +124,7 @@ impl Client {
     pub(super) async fn publish(&mut self, topic: &mut Topic) -> Message {
         topic.published += 1;
         let id = format!("{}{}", topic.prefix, topic.published);
-        let message = draft(id.clone(), Some(format!("k{}", self.rng.range(0, 99))));
+        let message = new_message(id.clone(), Some(format!("k{}", self.rng.range(0, 99))));
         let request = publish_request(self.number, topic.name.as_str(), message);
         loop {
             let response = self.request(Request::Publish(request.clone())).await;
@@ -227,7 +227,7 @@ impl Client {
         }
         for attempt in 0.. {
             let id = format!("{}large-{}-{attempt}", topic.prefix, topic.published);
-            let large = draft(format!("{id:-<0$}", PAYLOAD_BYTES_MAX as usize + 1), None);
+            let large = new_message(format!("{id:-<0$}", PAYLOAD_BYTES_MAX as usize + 1), None);
             let request = publish_request(self.number, topic.name.as_str(), large);
             match self.request(Request::Publish(request)).await {
                 Response::Refused(Refused::PayloadTooLarge(..)) => break,

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sprawl_core::broker::log::{Body, Draft};
+use sprawl_core::broker::log::Message;
 use sprawl_core::broker::request::{Delivered, Request, Response, Settlement};
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
@@ -187,10 +187,10 @@ impl Probe {
     }
 
     fn is_own(&self, delivered: &Delivered) -> bool {
-        let Ok(Body::Message(Draft { envelope, .. })) = delivered.record.body() else {
+        let Ok(Some(Message { id: Some(id), .. })) = delivered.record.message() else {
             return false;
         };
-        envelope.id.as_str().starts_with(&self.message_id(&delivered.topic))
+        id.as_str().starts_with(&self.message_id(&delivered.topic))
     }
 
     async fn acknowledge(

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::broker::log;
-use sprawl_core::broker::log::{Body, Draft, Envelope, PublishRequest, Record};
+use sprawl_core::broker::log::{Message, PublishRequest, Record};
 use sprawl_core::ids::{Priority, Source, TopicName};
 
 use super::MessageHistory;
@@ -103,8 +103,8 @@ impl MessageHistory {
         found: &mut OffsetsById,
     ) -> Option<ObservedMessage> {
         add_record(record, found, &self.findings);
-        let Ok(Body::Message(Draft { envelope, .. })) = record.body() else { return None };
-        let id = envelope.id.to_string();
+        let stored = record.message().ok().flatten()?;
+        let id = stored.id.as_ref()?.to_string();
         let offset = record.header().offset;
         let seen = ObservedMessage {
             id,
@@ -121,7 +121,7 @@ impl MessageHistory {
         if let Some(message) = history.published.get_mut(&seen.id) {
             message.mark_known(now_ms());
             let published = build_request(Source::NODE, &seen.id, topic, &message.attributes);
-            check_attributes(&published, record.header(), &envelope, tolerance_ms, &self.findings);
+            check_attributes(&published, record.header(), &stored, tolerance_ms, &self.findings);
         }
         Some(seen)
     }
@@ -147,12 +147,11 @@ pub(crate) fn build_request(
 ) -> PublishRequest {
     let kind = attributes.kind.clone().map(|kind| (KIND_HEADER.to_owned(), kind));
     let poison = attributes.poison.then(|| ("poison".to_owned(), "yes".to_owned()));
-    let envelope = Envelope {
-        id: id.parse().expect("the message id is valid"),
-        key: attributes.key.clone(),
-        sequence: None,
+    let message = Message {
+        key: attributes.key.clone().map(Bytes::from),
         content_type: kind.is_some().then(|| "text/plain".to_owned()),
-        headers: kind.into_iter().chain(poison).collect(),
+        headers: Message::text_headers(kind.into_iter().chain(poison)),
+        ..Message::published(id.parse().expect("the message id is valid"), id.to_owned())
     };
     let options = log::PublishOptions {
         ttl: attributes.ttl_ms.map(Duration::from_millis),
@@ -163,6 +162,5 @@ pub(crate) fn build_request(
             .unwrap_or_default(),
         ..Default::default()
     };
-    let payload = Bytes::copy_from_slice(id.as_bytes());
-    PublishRequest { source, topic: topic.clone(), draft: Draft { envelope, payload }, options }
+    PublishRequest { source, topic: topic.clone(), message, options }
 }

@@ -4,7 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sprawl_core::broker::log::{Body, Draft, Record};
+use sprawl_core::broker::log::{Message, Record};
+use sprawl_core::broker::origin_headers;
 use sprawl_core::broker::request::Delivered;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::subscription;
@@ -77,8 +78,8 @@ impl MessageHistory {
 
     /// Whether subscribers nack every delivery of a message.
     pub(super) fn is_poison(&self, record: &Record) -> bool {
-        let Ok(Body::Message(Draft { envelope, .. })) = record.body() else { return false };
-        self.history().published.get(envelope.id.as_str()).is_some_and(|one| one.attributes.poison)
+        let Ok(Some(Message { id: Some(id), .. })) = record.message() else { return false };
+        self.history().published.get(id.as_str()).is_some_and(|one| one.attributes.poison)
     }
 
     pub(super) fn begin_pull(&self, overlapped: bool) -> Pull {
@@ -131,11 +132,10 @@ impl MessageHistory {
 
     /// Checks a dead letter, and returns its subscription and the position of its original.
     pub(super) fn dead_letter(&self, record: &Record) -> Option<(String, MessagePosition)> {
-        let Ok(Body::Message(Draft { envelope, payload })) = record.body() else { return None };
+        let stored = record.message().ok().flatten().filter(|stored| stored.is_published)?;
         let header = |name: &str| {
             let name = format!("Sprawl-Dead-{name}");
-            let found = envelope.headers.iter().find(|(known, _)| *known == *name);
-            found.map(|(_, value)| value.to_string())
+            origin_headers::header(&stored, &name).map(str::to_owned)
         };
         let topic: TopicName = header("Topic")?.parse().ok()?;
         let id = header("Id")?;
@@ -144,9 +144,8 @@ impl MessageHistory {
         let offset = header("Offset")?.parse().ok()?;
         let mut history = self.history();
         if let Some(message) = history.published.get(&id) {
-            let original =
-                build_request(Source::NODE, &id, &topic, &message.attributes).draft.envelope;
-            check_letter_attributes(&original, &envelope, &self.findings);
+            let original = build_request(Source::NODE, &id, &topic, &message.attributes).message;
+            check_letter_attributes(&original, &stored, &self.findings);
         }
         let letter = DeadLetter {
             letter_offset: record.header().offset.0,
@@ -154,7 +153,7 @@ impl MessageHistory {
             offset,
             id,
             subscription: subscription.clone(),
-            payload: payload.to_vec(),
+            payload: stored.payload_bytes().to_vec(),
         };
         check_letter(&mut history, letter, &self.findings);
         Some((subscription, (topic, partition, Offset(offset))))

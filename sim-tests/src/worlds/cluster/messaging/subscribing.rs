@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use sprawl_core::broker::log::{Body, Draft};
+use sprawl_core::broker::log::Message;
 use sprawl_core::broker::request::{
     AckToken, Delivered, PrefetchOptions, Request, Response, Settlement,
 };
@@ -496,11 +496,11 @@ impl SubscriberClient {
         let delivered =
             inner.subscriptions.get_mut(&self.name).expect("the subscription is registered");
         for one in batch.iter().filter(|one| !expired.contains(&one.token)) {
-            let Ok(Body::Message(Draft { envelope, .. })) = one.record.body() else { continue };
+            let Ok(Some(Message { id: Some(id), .. })) = one.record.message() else { continue };
             let position = (one.topic.clone(), one.partition, one.record.header().offset);
             let leader = leaders.get(&one.token.partition).copied();
             let confirmed = at_ms.map(|at_ms| Confirmation { at_ms, leader });
-            delivered.on_acknowledged(position, envelope.id.as_str(), confirmed);
+            delivered.on_acknowledged(position, id.as_str(), confirmed);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sprawl_core::broker::command::{Command, CommandResponse, CompactCommand};
-use sprawl_core::broker::log::{ExtendedMessage, MarkerKind, TransactionMarker};
+use sprawl_core::broker::log::{MarkerKind, Message, TransactionMarker};
 use sprawl_core::broker::request::{LocalRequest, ProducerBatch, Response};
 use sprawl_core::cluster::topic::ConfigPatch;
 use sprawl_core::ids::{KafkaProducer, Source};
@@ -147,10 +147,10 @@ impl Client {
         let mut messages = Vec::new();
         for number in 0..self.rng.range(1, TRANSACTION_MESSAGES_MAX) {
             let id = format!("t{}-{}-{number}", self.number, producer.id);
-            let message = ExtendedMessage {
+            let message = Message {
                 headers: vec![(ID_HEADER.to_owned(), Some(id.clone().into()))],
                 payload: Some(id.into()),
-                ..ExtendedMessage::default()
+                ..Message::default()
             };
             messages.push(message.clone());
             self.world.state().history.on_attempt(Attempt { side, message, fate });

@@ -74,11 +74,12 @@ impl Client {
         let end = Instant::now() + Duration::from_millis(self.world.plan.chaos_ms);
         while Instant::now() < end {
             let key = self.rng.range(1, KEYS);
-            let draft = self.draft(Side::Source, Some(format!("order{key}")), Fate::Lasts);
+            let message =
+                self.new_published(Side::Source, Some(format!("order{key}")), Fate::Lasts);
             let request = Request::Publish(PublishRequest {
                 source: Source(self.number),
                 topic: topic_name(TOPIC),
-                draft: draft.clone(),
+                message: message.clone(),
                 options: PublishOptions::default(),
             });
             let response = self.request(Side::Source, request).await;
@@ -86,7 +87,7 @@ impl Client {
             if let Some(Response::Published { partition, offset, .. }) = response {
                 let mut state = self.world.state();
                 let at = ((TOPIC, partition), offset.0);
-                state.history.on_acknowledged(Side::Source, &draft.into(), at);
+                state.history.on_acknowledged(Side::Source, &message, at);
                 state.keyed.push(KeyedMessage { key, partition, offset: offset.0 });
             }
             self.pause(PUBLISH_PAUSE_MS).await;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use sprawl_core::broker::command::{AppendBatch, Command, CommandResponse, MirrorCommand};
-use sprawl_core::broker::log::{Draft, Envelope, ExtendedMessage, PublishOptions, PublishRequest};
+use sprawl_core::broker::log::{Message, PublishOptions, PublishRequest};
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::metadata::WriteMode;
 use sprawl_core::error::{AppendError, Refused};
@@ -84,11 +84,7 @@ impl Client {
         true
     }
 
-    async fn publish(
-        &mut self,
-        side: Side,
-        topic: &str,
-    ) -> (Vec<ExtendedMessage>, Option<Response>) {
+    async fn publish(&mut self, side: Side, topic: &str) -> (Vec<Message>, Option<Response>) {
         let (key, fate) = self.pick_fate(side, topic);
         let may_expire = side == Side::Source && fate == Fate::Lasts;
         let has_ttl = may_expire && self.rng.percent(self.world.plan.ttl_percent);
@@ -104,10 +100,10 @@ impl Client {
             priority: Priority::new(self.rng.range(0, 2) as u8).unwrap_or_default(),
             ..PublishOptions::default()
         };
-        let draft = self.draft(side, key, fate);
+        let message = self.new_published(side, key, fate);
         let source = Source(self.number);
-        let messages = vec![draft.clone().into()];
-        let request = PublishRequest { source, topic: topic_name(topic), draft, options };
+        let messages = vec![message.clone()];
+        let request = PublishRequest { source, topic: topic_name(topic), message, options };
         (messages, self.request(side, Request::Publish(request)).await)
     }
 
@@ -115,33 +111,40 @@ impl Client {
         &mut self,
         side: Side,
         partition: PartitionKey,
-    ) -> (Vec<ExtendedMessage>, Option<Response>) {
+    ) -> (Vec<Message>, Option<Response>) {
         let count = self.rng.range(1, BATCH_MAX);
         let message = |_| {
             let (key, fate) = self.pick_fate(side, partition.0);
-            self.draft(side, key, fate).into()
+            let message = Message { is_published: false, ..self.sample_message(key) };
+            let attempt = Attempt { side, message: message.clone(), fate };
+            self.world.state().history.on_attempt(attempt);
+            message
         };
         let messages: Vec<_> = (0..count).map(message).collect();
         let batch = AppendBatch::new(Source(self.number), messages.clone());
         (messages, self.command(side, partition, Command::Append(batch)).await)
     }
 
-    /// Returns a new message, and adds it to the history.
-    pub(super) fn draft(&mut self, side: Side, key: Option<String>, fate: Fate) -> Draft {
+    /// Returns a new message for a publish, and adds it to the history.
+    pub(super) fn new_published(&mut self, side: Side, key: Option<String>, fate: Fate) -> Message {
+        let message = self.sample_message(key);
+        self.world.state().history.on_attempt(Attempt { side, message: message.clone(), fate });
+        message
+    }
+
+    fn sample_message(&mut self, key: Option<String>) -> Message {
         let has_content_type = self.rng.chance(self.world.plan.attribute_percent);
+        let length = self.rng.log_range(1, 1_000) as usize;
+        let payload = self.rng.bytes(length);
         let mut state = self.world.state();
         state.last_id += 1;
-        let envelope = Envelope {
-            id: format!("m{}", state.last_id).parse().expect("the message id is valid"),
-            key,
-            sequence: None,
+        let id = format!("m{}", state.last_id).parse().expect("the message id is valid");
+        Message {
+            key: key.map(Into::into),
             content_type: has_content_type.then(|| "application/octet-stream".to_owned()),
-            headers: vec![("client".to_owned(), self.number.to_string())],
-        };
-        let length = self.rng.log_range(1, 1_000) as usize;
-        let draft = Draft { envelope, payload: self.rng.bytes(length).into() };
-        state.history.on_attempt(Attempt { side, message: draft.clone().into(), fate });
-        draft
+            headers: Message::text_headers([("client".to_owned(), self.number.to_string())]),
+            ..Message::published(id, payload)
+        }
     }
 
     /// Follows the partitions of a cluster, and sometimes goes back.

@@ -5,12 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use sprawl_core::broker::event::ShardInput;
-use sprawl_core::broker::log::Record;
+use sprawl_core::broker::log::{LaneBatch, Record};
 use sprawl_core::broker::request::{AckToken, Delivered, Request, Response, Routed, Settlement};
 use sprawl_core::cluster::event::{ControlInput, ControlRequest};
 use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
+use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, RequestId, Source, SubscriptionId, TopicName};
 
+use super::lanes::Part;
 use super::member::Member;
 use super::node::NodeInput;
 use super::writers::{Append, Writers};
@@ -23,7 +25,7 @@ use crate::invariants::{
 use crate::worlds::cluster::messaging::{build_request, fetch};
 use crate::worlds::cluster::native::{SoleLeaders, sole_leaders_in};
 
-const ATTEMPTS_MAX: u32 = 6;
+pub(super) const ATTEMPTS_MAX: u32 = 6;
 const ACK_WAIT: Duration = Duration::from_secs(1);
 /// More deliveries than any run makes of one message, so that none is dead-lettered.
 const MAX_DELIVER: u32 = 100;
@@ -48,6 +50,7 @@ pub(super) struct Clients {
 
 pub(super) enum Operation {
     Publish { messages: Vec<(String, TopicName)>, attempts_left: u32 },
+    PublishInLane(Part),
     Fetch { topic: TopicName, from: Offset },
     ReadBack { topic: TopicName, from: Offset },
     Purge { topic: TopicName, below: Offset },
@@ -93,6 +96,9 @@ impl World {
         self.outcome.operations += 1;
         if self.plan.has_member && self.rng.percent(50) {
             self.on_member_turn();
+        }
+        if self.plan.has_lanes {
+            self.on_lane_turn();
         }
         let operation = match self.rng.range(0, 9) {
             0 | 1 if self.plan.subscribes => Operation::Pull,
@@ -178,6 +184,7 @@ impl World {
             Operation::Publish { messages, attempts_left } => {
                 self.on_published(messages, attempts_left, sent, response);
             }
+            Operation::PublishInLane(part) => self.on_part_published(part, sent, response),
             Operation::Fetch { topic, .. } => {
                 if let Response::Fetched { records, next, .. } = response {
                     self.on_read(&topic, &records);
@@ -216,14 +223,8 @@ impl World {
         let wait = Duration::from_millis(self.rng.pick(&[0, 0, 200]));
         let key = self.plan.has_member.then(|| "k".to_owned());
         match operation {
-            Operation::Publish { messages, .. } => {
-                self.clients.history.attempted.extend(messages.iter().map(|(id, _)| id.clone()));
-                let attributes = MessageAttributes { key, ..MessageAttributes::default() };
-                let items = messages.iter();
-                let items =
-                    items.map(|(id, topic)| build_request(Source(1), id, topic, &attributes));
-                Request::PublishBatch(items.collect(), Routed::default())
-            }
+            Operation::Publish { messages, .. } => self.publish_request(messages, key, None),
+            Operation::PublishInLane(part) => self.publish_request(&part.messages, key, part.batch),
             Operation::Append(append) => {
                 self.clients.history.attempted.insert(append.name());
                 append.request(key)
@@ -249,6 +250,22 @@ impl World {
         }
     }
 
+    fn publish_request(
+        &mut self,
+        messages: &[(String, TopicName)],
+        key: Option<String>,
+        lane: Option<LaneBatch>,
+    ) -> Request {
+        self.clients.history.attempted.extend(messages.iter().map(|(id, _)| id.clone()));
+        let attributes = MessageAttributes { key, ..MessageAttributes::default() };
+        let items = messages.iter().map(|(id, topic)| {
+            let mut publish = build_request(Source(1), id, topic, &attributes);
+            publish.options.lane = lane;
+            publish
+        });
+        Request::PublishBatch(items.collect(), Routed::default())
+    }
+
     fn on_published(
         &mut self,
         messages: Vec<(String, TopicName)>,
@@ -256,6 +273,23 @@ impl World {
         sent: Duration,
         response: Response,
     ) {
+        let failed = self.record_outcomes(messages, sent, response);
+        if attempts_left > 0 && !failed.is_empty() && !self.is_healed {
+            let backoff = Duration::from_millis(self.rng.range(10, 500));
+            let retry = Operation::Publish { messages: failed, attempts_left: attempts_left - 1 };
+            self.schedule(backoff, Event::Send(retry));
+        } else {
+            self.give_up(failed);
+        }
+    }
+
+    /// Records the response to a publish, and returns the messages that it does not acknowledge.
+    pub(super) fn record_outcomes(
+        &mut self,
+        messages: Vec<(String, TopicName)>,
+        sent: Duration,
+        response: Response,
+    ) -> Vec<(String, TopicName)> {
         let outcomes = if let Response::Batch(outcomes) = response {
             outcomes
         } else {
@@ -268,22 +302,34 @@ impl World {
             if let Response::Published { partition, offset, .. } = outcome {
                 let event = format!("{id} was acknowledged at offset {offset}");
                 self.observer.log_client_in(&topic, partition, &event);
+                // An unsynced message may be lost, and stored later by a delayed attempt.
+                if let Some(((_, _, earlier), _)) = history.stored.get(&id)
+                    && *earlier != offset
+                    && !history.early.contains(&topic)
+                {
+                    let detail = format!("{id} was acknowledged at both {earlier} and {offset}");
+                    self.findings.violated("NoDuplicateId", detail);
+                }
                 history.stored.insert(id, ((topic, partition, offset), sent));
                 continue;
             }
-            if !matches!(outcome, Response::Refused(_)) {
+            // The refusal of a finished batch says nothing about whether its messages are stored.
+            let is_finished = matches!(outcome, Response::Refused(Refused::NumberPassed { .. }));
+            if is_finished || !matches!(outcome, Response::Refused(_)) {
                 history.unknown.insert(id.clone());
             }
             failed.push((id, topic));
         }
-        if attempts_left > 0 && !failed.is_empty() && !self.is_healed {
-            let backoff = Duration::from_millis(self.rng.range(10, 500));
-            let retry = Operation::Publish { messages: failed, attempts_left: attempts_left - 1 };
-            self.schedule(backoff, Event::Send(retry));
-        } else {
-            let ids = failed.into_iter().map(|(id, _)| id);
-            history.rejected.extend(ids.filter(|id| !history.unknown.contains(id)));
-        }
+        failed
+    }
+
+    /// Ends the attempts of unacknowledged messages, and returns those whose outcome is unknown.
+    pub(super) fn give_up(&mut self, failed: Vec<(String, TopicName)>) -> Vec<(String, TopicName)> {
+        let history = &mut self.clients.history;
+        let (unknown, rejected): (Vec<_>, Vec<_>) =
+            failed.into_iter().partition(|(id, _)| history.unknown.contains(id));
+        history.rejected.extend(rejected.into_iter().map(|(id, _)| id));
+        unknown
     }
 
     /// Checks the messages that a client has read, and returns their offsets.

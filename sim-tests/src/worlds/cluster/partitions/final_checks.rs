@@ -30,6 +30,7 @@ impl World {
         self.await_writes()?;
         self.wait_until("CopiesAreMade", COPIES_LIMIT, |world| world.check_replica_counts())?;
         self.send_postponed_appends();
+        self.send_late_parts(Duration::MAX);
         self.await_responses()?;
         self.read_back()?;
         self.drain_subscription()?;

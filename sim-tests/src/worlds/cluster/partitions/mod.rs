@@ -11,6 +11,7 @@ mod archive;
 mod clients;
 mod faults;
 mod final_checks;
+mod lanes;
 mod member;
 mod metadata;
 mod network;
@@ -32,6 +33,7 @@ use tokio::sync::oneshot;
 use archive::ArchiveModel;
 use clients::{Clients, Operation};
 use faults::{Damage, Recovery};
+use lanes::Lanes;
 use metadata::{MetadataLog, Proposal};
 use network::Network;
 use node::{Node, NodeInput};
@@ -110,6 +112,7 @@ struct World {
     metadata: MetadataLog,
     archive: ArchiveModel,
     clients: Clients,
+    lanes: Lanes,
     /// The clients of a task world, until they have made their final checks.
     workload: Option<Executor>,
     task_requests: TaskRequests,
@@ -146,6 +149,7 @@ impl World {
             metadata: MetadataLog::bootstrap(&plan, &nodes, &findings),
             archive: ArchiveModel::new(plan.archive.is_some(), findings.clone()),
             clients: Clients::new(&plan),
+            lanes: Lanes::new(plan.seed),
             workload: None,
             task_requests: TaskRequests::default(),
             meter: None,
@@ -286,5 +290,17 @@ mod tests {
         let (stored, read_back, _) = first.messages;
         assert!(stored > 20 && stored == read_back, "{stored} stored, {read_back} read back");
         assert_eq!(first.chain, second.chain);
+    }
+
+    #[test]
+    fn lanes_store_further_messages_once() {
+        let [without, with] = [false, true].map(|has_lanes| {
+            let mut plan = PartitionsPlan::of_seed(1, None, true);
+            plan.has_lanes = has_lanes;
+            on_new_thread(|| run(&plan, RunOptions::quiet()))
+        });
+        assert_eq!(with.violations, BTreeMap::new());
+        let (stored, read_back, _) = with.messages;
+        assert!(stored > without.messages.0 && stored == read_back, "{stored}, {read_back}");
     }
 }

@@ -42,6 +42,9 @@ pub(crate) struct PartitionsPlan {
     /// Whether a group with one member consumes the topics.
     #[serde(default)]
     pub(super) has_member: bool,
+    /// Whether some messages have generated ids, which their writers send in lanes.
+    #[serde(default)]
+    pub(super) has_lanes: bool,
     pub(super) link_us_max: u64,
     pub(super) disk_us_max: u64,
     /// The share of replication messages that are lost. As many are repeated much later.
@@ -185,6 +188,7 @@ pub(crate) const CONDITIONS: &[(&str, Condition)] = &[
     ("repair", |plan| plan.faults.iter().any(|it| matches!(it.what, FaultKind::Damage { .. }))),
     ("stale-tail", |plan| plan.faults.iter().any(|it| matches!(it.what, FaultKind::Strand { .. }))),
     ("group-member", |plan| plan.has_member),
+    ("lanes", |plan| plan.has_lanes),
     ("shrinks-while-damaged", PartitionsPlan::shrinks_while_damaged),
     ("shrinks-before-a-wipe", PartitionsPlan::shrinks_before_a_wipe),
     ("small-limits", |plan| !plan.limits.is_empty()),
@@ -216,6 +220,7 @@ impl PartitionsPlan {
             subscribes: rng.percent(50),
             has_writers: false,
             has_member: false,
+            has_lanes: false,
             link_us_max: rng.log_range(200, 20_000),
             disk_us_max: rng.log_range(200, 100_000),
             loss_permille: 0,

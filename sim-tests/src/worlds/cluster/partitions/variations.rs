@@ -5,12 +5,15 @@ use crate::plan::SimRng;
 
 /// The RNG stream of the variations.
 const STREAM: u64 = 4;
+/// The RNG stream that decides whether a plan has lanes.
+const LANES_STREAM: u64 = 19_600;
 
 impl PartitionsPlan {
     /// Adds the variations of the plan's seed. A plan without faults gets only the clients.
     pub(crate) fn varied(mut self) -> Self {
         let mut rng = SimRng::new(self.seed, STREAM);
         self.has_writers = rng.percent(10);
+        self.has_lanes = SimRng::new(self.seed, LANES_STREAM).percent(20);
         if self.can_have_member() && rng.percent(10) {
             self.has_member = true;
             self.subscribes = false;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use sprawl_core::broker::command::{AppendBatch, Command, CommandResponse, PartitionCommand};
-use sprawl_core::broker::log::{ExtendedMessage, WriterSequence};
+use sprawl_core::broker::log::{Message, WriterSequence};
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::ids::{Source, TopicName};
 
@@ -35,10 +35,10 @@ impl Append {
 
     pub(super) fn request(&self, key: Option<String>) -> Request {
         let id = format!("w{}", self.writer).parse().expect("the producer id is valid");
-        let message = ExtendedMessage {
+        let message = Message {
             key: key.map(Into::into),
             payload: Some(self.name().into()),
-            ..ExtendedMessage::default()
+            ..Message::default()
         };
         let command = Command::Append(AppendBatch {
             writer: Some(WriterSequence { id, epoch: 0, sequence: self.sequence }),

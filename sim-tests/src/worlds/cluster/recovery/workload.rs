@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use sprawl_core::broker::command::{Appended, Command, CursorAction, CursorCommand};
-use sprawl_core::broker::log::{ExtendedMessage, MarkerKind, TransactionMarker};
+use sprawl_core::broker::log::{self, MarkerKind, TransactionMarker};
 use sprawl_core::broker::request::{ProducerBatch, Request, Response, Settlement};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
@@ -385,7 +385,7 @@ impl Workload {
         for _ in 0..self.rng.range(1, 3) {
             self.messages += 1;
             let payload = Some(Bytes::from(format!("m{}", self.messages)));
-            messages.push(ExtendedMessage { payload, ..Default::default() });
+            messages.push(log::Message { payload, ..Default::default() });
         }
         ProducerBatch {
             source: Source(WORKLOAD_STREAM),

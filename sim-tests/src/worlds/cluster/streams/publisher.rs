@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde_json::json;
 use sprawl_core::broker::command::{AppendBatch, Command, PartitionCommand};
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::Message;
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::ids::{IdHash, Offset, Source};
 
@@ -105,7 +105,7 @@ impl Client {
         &mut self,
         topic: &str,
         partition: u32,
-        messages: Vec<ExtendedMessage>,
+        messages: Vec<Message>,
         expected_offset: Option<Offset>,
     ) -> bool {
         let source = Source(self.number);
@@ -119,12 +119,12 @@ impl Client {
     }
 }
 
-fn message(payload: String) -> ExtendedMessage {
-    ExtendedMessage { payload: Some(payload.into()), ..ExtendedMessage::default() }
+fn message(payload: String) -> Message {
+    Message { payload: Some(payload.into()), ..Message::default() }
 }
 
-fn customer_change(number: u64, tier: Option<u64>) -> ExtendedMessage {
+fn customer_change(number: u64, tier: Option<u64>) -> Message {
     let id = format!("c{number}");
     let payload = tier.map(|tier| Bytes::from(json!({"id": id, "tier": tier}).to_string()));
-    ExtendedMessage { key: Some(id.into()), payload, ..ExtendedMessage::default() }
+    Message { key: Some(id.into()), payload, ..Message::default() }
 }

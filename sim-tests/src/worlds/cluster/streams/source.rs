@@ -2,7 +2,7 @@
 //! can. The source is the sequence of numbers, and the checkpoint is the next one to read.
 
 use sprawl_core::broker::command::CommandResponse;
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::Message;
 use sprawl_core::broker::request::Response;
 use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::tasks::connectors::{
@@ -51,7 +51,7 @@ impl Client {
         let message = |position: u64| {
             let key = Some(format!("k{}", position % KEYS).into());
             let payload = Some(position.to_string().into());
-            let message = ExtendedMessage { key, payload, ..ExtendedMessage::default() };
+            let message = Message { key, payload, ..Message::default() };
             OutboxMessage { topic: topic_name(CHANGES), message }
         };
         ConnectorCommit {

@@ -26,7 +26,7 @@ use crate::invariants::waits::{self, NATIVE_REQUEST, Wait, WaitKind, timed, with
 use crate::plan::SimRng;
 use crate::time::elapsed;
 use crate::worlds::cluster::endpoints::Endpoints;
-use crate::worlds::cluster::groups::{draft, publish_request};
+use crate::worlds::cluster::groups::{new_message, publish_request};
 use crate::worlds::cluster::machine::Machine;
 use crate::worlds::cluster::observer::ClusterObserver;
 use crate::worlds::cluster::world::World;
@@ -197,8 +197,8 @@ impl Prober {
 
     /// Publishes a JSON object through a random node.
     pub(crate) async fn publish(&self, topic: &str, delay: Duration) -> Option<()> {
-        let mut message = draft(format!("m{}", self.draw(u64::MAX >> 1)), None);
-        message.payload = bytes::Bytes::from_static(br#"{"awaited":true}"#);
+        let mut message = new_message(format!("m{}", self.draw(u64::MAX >> 1)), None);
+        message.payload = Some(bytes::Bytes::from_static(br#"{"awaited":true}"#));
         let mut request = publish_request(self.number, topic, message);
         request.options.delay = delay;
         let response = self.request(Request::Publish(request)).await?;

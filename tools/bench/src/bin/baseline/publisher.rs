@@ -9,7 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::ensure;
 use bytes::Bytes;
 use serde::Serialize;
-use sprawl_core::broker::log::{Body, Draft, Envelope, Header, Record, Timing, WINDOW_IDS_MAX};
+use sprawl_core::broker::log::{self, Body, Header, Record, Timing, WINDOW_IDS_MAX};
 use sprawl_core::ids::{EntryIndex, Epoch, IdHash, MessageId, Offset, PartitionId, TopicName};
 use sprawl_core::time::WallTime;
 use tokio::sync::{mpsc, oneshot};
@@ -155,9 +155,7 @@ fn seal(id: MessageId, payload: Bytes, offset: Offset, time: WallTime) -> Bytes 
         is_message: true,
         timing: Timing::default(),
     };
-    let envelope =
-        Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
-    let body = Body::Message(Draft { envelope, payload });
+    let body = Body::Message(log::Message::published(id, payload));
     Record::seal(PartitionId(0), header, &body).bytes().clone()
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use sprawl_core::broker::command::{Command, CommandResponse, TaskReply};
 use sprawl_core::broker::event::ShardInput;
-use sprawl_core::broker::log::{ExtendedMessage, Header};
+use sprawl_core::broker::log::{Header, Message};
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::ClusterClock;
 use sprawl_core::cluster::metadata::{Change, FEATURE_LEVEL, Partition, PartitionChange};
@@ -189,7 +189,7 @@ impl BrokerCluster {
     }
 
     /// Returns the messages in the log of a partition's leader.
-    pub(crate) fn messages(&self, partition: &Partition) -> Vec<(Header, ExtendedMessage)> {
+    pub(crate) fn messages(&self, partition: &Partition) -> Vec<(Header, Message)> {
         let entries = self.entries(partition.leader, partition.id);
         let entries = entries.flat_map(|one| one.expand(partition.id).expect("expands"));
         entries.filter_map(|one| Some((*one.header(), one.message().expect("decodes")?))).collect()

@@ -26,6 +26,8 @@ pub(crate) struct Message {
     pub(crate) created: Option<u64>,
     /// Whether it came in an atomic append, or is the dead letter or copy of such a message.
     pub(crate) is_appended: bool,
+    /// If a node has generated the id, the most ids that it has generated from this one on.
+    pub(crate) ids_since: Option<u64>,
 }
 
 /// A stored message.

@@ -54,6 +54,8 @@ pub(super) struct Model {
     /// The ids of the partitions of deleted topics.
     pub(super) deleted_partitions: Vec<u64>,
     pub(super) events: BTreeMap<&'static str, u64>,
+    /// The number of lanes that the client has named.
+    pub(super) lanes: u64,
     serial: u64,
 }
 

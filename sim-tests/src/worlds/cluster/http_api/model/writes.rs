@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Entry, Log, Message, Model, Place};
+use super::{Entry, Log, Message, Model, Place, Topic};
 use crate::worlds::cluster::http_api::times::{CLOCK_ERROR, Window, millis};
 
 /// The number of a writer's batches whose retries get the original offset.
@@ -24,6 +24,8 @@ pub(crate) struct Draft {
 /// An atomic batch.
 pub(crate) struct Append {
     pub(crate) messages: Vec<Message>,
+    /// The TTL and the delay of the first message. The others have none of their own.
+    pub(crate) timing: Draft,
     pub(crate) writer: Option<(String, Writer)>,
     pub(crate) expected_offset: Option<u64>,
 }
@@ -71,6 +73,24 @@ impl Draft {
             || self.omits_sequence
             || self.delay.is_some() && self.deliver_at.is_some()
     }
+
+    fn expires_before_due(&self, topic: &Topic, window: Window) -> bool {
+        let scheduled = self.deliver_at.filter(|at| *at > window.latest);
+        let delay = self.delay.or(scheduled.map(|at| at - window.earliest));
+        let lifetimes = [self.ttl.or(topic.ttl()), millis(&topic.settings["retention"])];
+        lifetimes.into_iter().flatten().any(|lifetime| delay >= Some(lifetime))
+    }
+
+    /// Returns the entry of a message with this timing.
+    fn entry(&self, message: Message, topic: &Topic, window: Window) -> Entry {
+        // The node that takes the request turns the time into a delay.
+        let took = window.latest - window.earliest;
+        let scheduled = self.deliver_at.filter(|at| *at > window.latest);
+        let scheduled =
+            scheduled.map(|at| Window { earliest: at - CLOCK_ERROR, latest: at + took });
+        let ttl = self.ttl.or(topic.ttl());
+        Entry { delay: self.delay, scheduled, ..Entry::new(message, window, ttl) }
+    }
 }
 
 impl Append {
@@ -78,6 +98,7 @@ impl Append {
     pub(crate) fn is_invalid(&self) -> bool {
         let ids = Vec::from_iter(self.messages.iter().filter_map(|one| one.id.as_ref()));
         self.messages.is_empty()
+            || self.timing.is_invalid()
             || self.messages.iter().any(Message::exceeds_limits)
             || BTreeSet::from_iter(&ids).len() < ids.len()
             || self.writer.as_ref().is_some_and(|(id, _)| id.starts_with('_'))
@@ -120,7 +141,8 @@ impl Model {
         }
         self.ensure_topic(&draft.topic);
         let id = draft.message.id.as_deref().unwrap_or(id);
-        let message = Message { id: Some(id.to_owned()), ..draft.message.clone() };
+        let ids_since = draft.message.id.is_none().then_some(0);
+        let message = Message { id: Some(id.to_owned()), ids_since, ..draft.message.clone() };
         let topic = &self.topics[&draft.topic];
         let partition = topic.route(&message);
         // An id follows its key into another partition.
@@ -146,25 +168,25 @@ impl Model {
             }
         }
 
-        let ttl = draft.ttl.or(topic.ttl());
-        let scheduled = draft.deliver_at.filter(|at| *at > window.latest);
-        let delay = draft.delay.or(scheduled.map(|at| at - window.earliest));
-        let mut lifetimes = ttl.into_iter().chain(millis(&topic.settings["retention"]));
         let refusals = statuses([
             (topic.is_too_large(&message), 413),
-            (lifetimes.any(|lifetime| delay >= Some(lifetime)), 422),
+            (draft.expires_before_due(topic, window), 422),
             (draft.expected_offset.is_some_and(|offset| offset != log.end()), 409),
         ]);
         if !refusals.is_empty() {
             return Verdict::Refused(refusals);
         }
-        // The node that takes the request turns the time into a delay.
-        let took = window.latest - window.earliest;
-        let scheduled =
-            scheduled.map(|at| Window { earliest: at - CLOCK_ERROR, latest: at + took });
-        let entry = Entry { delay: draft.delay, scheduled, ..Entry::new(message, window, ttl) };
+        let entry = draft.entry(message, topic, window);
         let offset = self.store(&(draft.topic.clone(), partition), entry);
         Verdict::Stored { partition, offset, is_duplicate: false }
+    }
+
+    /// Notes that a node generates up to `count` ids, which may displace those that are stored.
+    pub(crate) fn age_generated_ids(&mut self, count: u64) {
+        let logs = self.topics.values_mut().flat_map(|topic| &mut topic.logs);
+        for entry in logs.flat_map(|log| &mut log.entries) {
+            entry.message.ids_since = entry.message.ids_since.map(|since| since + count);
+        }
     }
 
     /// Returns the verdict on a publish to a topic that exists, without applying it.
@@ -194,14 +216,18 @@ impl Model {
         let refusals = statuses([
             (known.iter().any(Option::is_some), 409),
             (batch.messages.iter().any(|one| topic.is_too_large(one)), 413),
+            (batch.timing.expires_before_due(topic, window), 422),
             (batch.expected_offset.is_some_and(|expected| expected != offset), 409),
         ]);
         if !refusals.is_empty() {
             return Verdict::Refused(refusals);
         }
-        let ttl = topic.ttl();
-        for message in &batch.messages {
-            self.store(place, Entry::new(message.clone(), window, ttl));
+        let plain = Draft::default();
+        let timings = std::iter::once(&batch.timing).chain(std::iter::repeat(&plain));
+        let entries = batch.messages.iter().zip(timings);
+        let entries = Vec::from_iter(entries.map(|(one, it)| it.entry(one.clone(), topic, window)));
+        for entry in entries {
+            self.store(place, entry);
         }
         if let Some((id, at)) = &batch.writer {
             let log = &mut self.topic_mut(&place.0).logs[partition];
@@ -213,6 +239,6 @@ impl Model {
     }
 }
 
-fn statuses(reasons: [(bool, u16); 3]) -> Vec<u16> {
+fn statuses<const N: usize>(reasons: [(bool, u16); N]) -> Vec<u16> {
     reasons.into_iter().filter(|(holds, _)| *holds).map(|(_, status)| status).collect()
 }

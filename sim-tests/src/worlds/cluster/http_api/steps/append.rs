@@ -3,10 +3,10 @@
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
-use super::publish::may_repeat;
+use super::publish::{Form, may_repeat};
 use crate::worlds::cluster::http_api::client::Client;
 use crate::worlds::cluster::http_api::expectation::compare;
-use crate::worlds::cluster::http_api::model::{Append, Message, Place, Verdict, Writer};
+use crate::worlds::cluster::http_api::model::{Append, Draft, Message, Place, Verdict, Writer};
 use crate::worlds::cluster::http_api::request::Request;
 use crate::worlds::cluster::http_api::times::{DAY, now, time_text};
 
@@ -22,11 +22,21 @@ impl Client {
         let writer = self.rng.percent(50).then(|| self.draw_writer(&place, &mut messages));
         let end = self.model.log(&topic, place.1).map_or(0, |log| log.end());
         let expected_offset = self.draw_option(&[end, end, end, end + 1, end / 2]);
-        let batch = Append { messages, writer, expected_offset };
+        let mut timing = Draft { topic: topic.clone(), ..Draft::default() };
+        self.draw_timing(&mut timing, Form::Json);
+        let batch = Append { messages, timing, writer, expected_offset };
 
         let route = "POST /topics/{topic}/partitions/{partition}/append";
         let mut request = Request::new(route, &[&topic, &place.1.to_string()]);
-        let encoded = Vec::from_iter(batch.messages.iter().map(|one| self.encode_appended(one)));
+        let mut encoded =
+            Vec::from_iter(batch.messages.iter().map(|one| self.encode_appended(one)));
+        if let Some(first) = encoded.first_mut() {
+            for (name, value) in self.encode_timing(&batch.timing) {
+                if !value.is_null() {
+                    first[name] = value;
+                }
+            }
+        }
         request.field("messages", encoded);
         if let Some((id, Writer { epoch, sequence })) = &batch.writer {
             request.field("writer", json!({ "id": id, "epoch": epoch, "sequence": sequence }));
@@ -53,6 +63,7 @@ impl Client {
         let mut message = Message { is_appended: true, ..self.draw_message() };
         // The order in which a JSON object has them.
         message.headers.sort();
+        message.priority = self.draw_option(&[0, 4, 9]);
         message.created = self.draw_option(&[now() - DAY, now() + 1]);
         if self.rng.percent(10) {
             message.key = Some(vec![0xff, b'k']);
@@ -116,6 +127,9 @@ impl Client {
             fields["header_list"] = message.listed_headers();
             fields
         };
+        if let Some(priority) = message.priority {
+            fields["priority"] = priority.into();
+        }
         if let Some(created) = message.created {
             fields["create_time"] = time_text(&mut self.rng, created).into();
         }

@@ -199,9 +199,8 @@ fn copy_of(letter: &Message, is_for_all: bool, since: u64) -> Arrival {
     for name in ["Id", "Subscription", "Producer", "Sequence"] {
         message.set_header(&format!("Sprawl-Redriven-{name}"), origin(name));
     }
-    // An appended message returns to its partition, and had no TTL of its own.
+    // An appended message returns to its partition.
     let partition = position[1].parse().ok().filter(|_| letter.is_appended);
     let ttl = origin("Ttl").and_then(|ttl| ttl.strip_suffix("ms")?.parse().ok());
-    let ttl = ttl.filter(|_| !letter.is_appended);
     Arrival { topic: position[0].to_owned(), partition, message, ttl, since }
 }

@@ -7,6 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use serde_json::{Value, json};
 
+use crate::limits::Limit;
 use crate::worlds::cluster::http_api::binary::{self, Kind};
 use crate::worlds::cluster::http_api::client::Client;
 use crate::worlds::cluster::http_api::expectation::compare;
@@ -19,11 +20,15 @@ const HEADER_NAMES: [&str; 3] = ["kind", "Region", "n"];
 const HEADER_VALUES: [&str; 5] = ["a", "ab", "b", "7", "s/1/t"];
 /// The age up to which an id is certainly in the deduplication window.
 const REUSE_MS: u64 = 60_000;
+/// The number of a node's newest generated ids that it certainly remembers.
+const GENERATED_IDS: u64 = 1_024;
+/// Below the number of a writer's lanes in which a partition looks for an id.
+const LANES_MAX: u64 = 64;
 const NDJSON: &str = "application/x-ndjson";
 
 /// The encoding of a message, each of which lacks some options.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Form {
+pub(super) enum Form {
     Json,
     Raw,
     Binary,
@@ -71,11 +76,15 @@ impl Client {
         let form = self.rng.pick(&[Form::Json, Form::Binary]);
         let topic = self.rng.percent(60).then(|| self.draw_own_topic());
         let mut drafts: Vec<Draft> = Vec::new();
-        for _ in 0..self.rng.log_range(1, 8) {
+        let count = self.rng.log_range(1, 8);
+        // A repeated id must outlast those that the node generates for this batch.
+        self.model.age_generated_ids(count);
+        for _ in 0..count {
             let repeated = self.choose(drafts.clone()).filter(|_| self.rng.percent(10));
             drafts.push(repeated.unwrap_or_else(|| self.draw_draft(form, topic.clone())));
         }
         let mut request = Request::new("POST /publish/batch", &[]);
+        self.draw_lane(&mut request, &drafts);
         if form == Form::Binary {
             request.header("Content-Type", binary::MEDIA_TYPE);
             request.body = Some(binary::encode(&drafts));
@@ -107,9 +116,25 @@ impl Client {
             self.check_result(draft, result, answer.window, format != binary::MEDIA_TYPE)
                 .with_context(|| format!("the result {result}"))?;
         }
+        let generated = drafts.iter().filter(|draft| draft.message.id.is_none()).count();
+        self.model.age_generated_ids(generated as u64);
         let is_whole = results.iter().all(|result| result["stored"] == "yes");
         ensure!(answer.status == if is_whole { 200 } else { 207 }, "wrong status for the results");
         Ok(())
+    }
+
+    /// Sometimes sends a batch as the only one of a new lane. Its ids `m-…` then stay out of the
+    /// deduplication window, but last as long. A batch that repeats a stored id names no lane.
+    fn draw_lane(&mut self, request: &mut Request, drafts: &[Draft]) {
+        let repeats_id = drafts.iter().any(|draft| {
+            let topic = self.model.topics.get(&draft.topic);
+            let mut entries = topic.into_iter().flat_map(Topic::entries);
+            draft.message.id.is_some() && entries.any(|one| one.message.id == draft.message.id)
+        });
+        if !repeats_id && self.model.lanes < LANES_MAX && self.wants_option() {
+            self.model.lanes += 1;
+            request.header("Sprawl-Writer", format!("m/{}/1", self.model.lanes));
+        }
     }
 
     /// Returns which of a batch's remaining messages was applied next. Once keys have moved,
@@ -139,7 +164,9 @@ impl Client {
         let answer = self.exchange(request).await?;
         let status = answer.json["status"].as_u64().unwrap_or(200);
         ensure!(u64::from(answer.status) == status, "the status differs from that in the body");
-        self.check_result(draft, &answer.json, answer.window, true)
+        self.check_result(draft, &answer.json, answer.window, true)?;
+        self.model.age_generated_ids(draft.message.id.is_none().into());
+        Ok(())
     }
 
     fn check_result(
@@ -268,7 +295,7 @@ impl Client {
         }
     }
 
-    fn draw_timing(&mut self, draft: &mut Draft, form: Form) {
+    pub(super) fn draw_timing(&mut self, draft: &mut Draft, form: Form) {
         if self.rng.percent(50) {
             draft.ttl = self.draw_option(&[1_500, 3_000, HOUR, 3 * HOUR]);
         }
@@ -315,20 +342,25 @@ impl Client {
         let mut fields = self.encode_message(message);
         let optional = [
             ("topic", json!(draft.topic)),
-            ("ttl", draft.ttl.map(|ttl| span(&mut self.rng, ttl)).into()),
-            ("delay", draft.delay.map(|delay| span(&mut self.rng, delay)).into()),
-            ("deliver_at", draft.deliver_at.map(|at| time_text(&mut self.rng, at)).into()),
             ("priority", json!(message.priority)),
             ("producer", json!(message.producer.as_ref().map(|(name, _)| name))),
             ("sequence", json!(sequence.map(|(_, number)| number))),
             ("expected_offset", json!(draft.expected_offset)),
         ];
-        for (name, value) in optional {
+        for (name, value) in optional.into_iter().chain(self.encode_timing(draft)) {
             if !value.is_null() || self.rng.percent(5) {
                 fields[name] = value;
             }
         }
         fields
+    }
+
+    pub(super) fn encode_timing(&mut self, draft: &Draft) -> [(&'static str, Value); 3] {
+        [
+            ("ttl", draft.ttl.map(|ttl| span(&mut self.rng, ttl)).into()),
+            ("delay", draft.delay.map(|delay| span(&mut self.rng, delay)).into()),
+            ("deliver_at", draft.deliver_at.map(|at| time_text(&mut self.rng, at)).into()),
+        ]
     }
 
     /// Encodes the fields that published and appended messages have in common.
@@ -389,7 +421,9 @@ fn compare_verdict(verdict: &Verdict, offset_name: &str, seen: &Value) -> Result
 /// Whether the model knows the outcome of a request that repeats the id of this message.
 pub(super) fn may_repeat(topic: &Topic, entry: &Entry) -> bool {
     let alike = Vec::from_iter(topic.entries().filter(|one| one.message.id == entry.message.id));
+    let is_remembered = |since: u64| since <= Limit::GeneratedIds.get(GENERATED_IDS);
     entry.message.id.is_some()
+        && alike.iter().all(|one| one.message.ids_since.is_none_or(is_remembered))
         && entry.message.header("Sprawl-Redriven-From").is_none()
         && alike.iter().all(|one| one.stored.earliest + REUSE_MS > now())
         && (topic.resizes == 0 || alike.len() == 1)

@@ -1,12 +1,12 @@
 //! Descriptions, purges and deletions of topics.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::TOPICS;
 use super::resize::shown_range;
 use crate::worlds::cluster::http_api::client::Client;
-use crate::worlds::cluster::http_api::expectation::{compare, list, number};
+use crate::worlds::cluster::http_api::expectation::{compare, list, number, text};
 use crate::worlds::cluster::http_api::model::Place;
 use crate::worlds::cluster::http_api::request::Request;
 
@@ -14,6 +14,9 @@ impl Client {
     pub(super) async fn describe_topics(&mut self) -> Result<()> {
         if self.rng.percent(30) {
             return self.list_topics().await;
+        }
+        if self.rng.percent(25) {
+            return self.read_routes().await;
         }
         let name = self.draw_topic();
         let mut request = Request::new("GET /topics/{topic}", &[&name]);
@@ -46,6 +49,29 @@ impl Client {
             self.check_partition_id(&(name.clone(), partition), number(seen, "id")?)?;
         }
         Ok(())
+    }
+
+    async fn read_routes(&mut self) -> Result<()> {
+        let name = self.draw_own_topic();
+        let mut request = Request::new("GET /topics/{topic}/routes", &[&name]);
+        request.refuse_if(!self.model.topics.contains_key(&name), 404);
+        let Some(answer) = self.send(request).await? else { return Ok(()) };
+        let topic = &self.model.topics[&name];
+        text(&answer.json, "node")?;
+        let leaders = list(&answer.json, "leaders")?;
+        ensure!(leaders.len() == topic.logs.len(), "each partition must have one leader");
+        let mut ranges = Vec::new();
+        if topic.has_ranges() {
+            let starts = topic.logs.iter().enumerate();
+            ranges.extend(starts.filter_map(|(partition, log)| Some((log.range?.0, partition))));
+            ranges.sort_unstable();
+        }
+        let shown = |(start, partition): (u64, usize)| {
+            let start = format!("{start:016x}");
+            json!({ "start": start, "partition": partition })
+        };
+        let ranges = Vec::from_iter(ranges.into_iter().map(shown));
+        compare(&json!({ "routing": topic.settings["routing"], "ranges": ranges }), &answer.json)
     }
 
     async fn list_topics(&mut self) -> Result<()> {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use sprawl_core::broker::log::{Draft, Envelope, PublishOptions, PublishRequest, Record};
+use sprawl_core::broker::log::{Message, PublishOptions, PublishRequest, Record};
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::topic::ConfigPatch;
 use sprawl_core::ids::{Offset, Source, TopicName};
@@ -100,12 +100,10 @@ fn http_of(probe: &Probe) -> HttpClient {
 /// Builds the publish of an event. Its id makes retries safe.
 fn publish(topic: &TopicName, probe: u32, event: u64) -> Request {
     let id = format!("e{event}").parse().expect("the message id is valid");
-    let envelope =
-        Envelope { id, key: None, sequence: None, content_type: None, headers: Default::default() };
     Request::Publish(PublishRequest {
         source: Source(FIRST_SOURCE + u64::from(probe)),
         topic: topic.clone(),
-        draft: Draft { envelope, payload: json!({"kind": "click"}).to_string().into() },
+        message: Message::published(id, json!({"kind": "click"}).to_string()),
         options: PublishOptions::default(),
     })
 }

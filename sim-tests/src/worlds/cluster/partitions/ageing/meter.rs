@@ -13,7 +13,7 @@ pub(crate) struct Meter {
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct PartitionUsage {
-    /// The number and the size of the entries that hold messages.
+    /// The number of messages, and the size that they would have as entries of their own.
     pub(super) messages: u64,
     pub(super) message_bytes: u64,
     /// The size of all entries and checkpoints.
@@ -31,9 +31,10 @@ impl Meter {
         let work = self.partitions.entry(batch.partition).or_default();
         for record in &batch.records {
             work.written_bytes += record.len() as u64;
-            if record.header().is_message {
+            let parts = record.expand(batch.partition).expect("a leader writes only valid packs");
+            for message in parts.iter().filter(|part| part.header().is_message) {
                 work.messages += 1;
-                work.message_bytes += record.len() as u64;
+                work.message_bytes += message.len() as u64;
             }
         }
         if let Some(checkpoint) = &batch.checkpoint {

@@ -5,9 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sprawl_core::broker::log::{
-    Draft, Envelope, ExtendedMessage, PublishOptions, PublishRequest, Record,
-};
+use sprawl_core::broker::log::{Message, PublishOptions, PublishRequest, Record};
 use sprawl_core::broker::request::{LocalRequest, ProducerBatch, Request, Response, Settlement};
 use sprawl_core::cluster::metadata::Change;
 use sprawl_core::cluster::subscription::StartFrom;
@@ -210,19 +208,10 @@ impl AgeingWorld {
         payload: &'static [u8],
         options: PublishOptions,
     ) -> Option<()> {
-        let envelope = Envelope {
-            id: name(&format!("m{}", self.world.next_number())),
-            key: key.map(|key| key.to_string()),
-            sequence: None,
-            content_type: None,
-            headers: Vec::new(),
-        };
-        let request = PublishRequest {
-            source: Source(1),
-            topic: name(topic),
-            draft: Draft { envelope, payload: Bytes::from_static(payload) },
-            options,
-        };
+        let id = name(&format!("m{}", self.world.next_number()));
+        let key = key.map(|key| Bytes::from(key.to_string()));
+        let message = Message { key, ..Message::published(id, payload) };
+        let request = PublishRequest { source: Source(1), topic: name(topic), message, options };
         self.send_message(&name(topic), Request::Publish(request))
     }
 
@@ -266,11 +255,11 @@ impl AgeingWorld {
 
 /// Returns a Kafka batch of one message, without a producer.
 pub(super) fn batch_of(key: Option<u64>, created: WallTime) -> ProducerBatch {
-    let message = ExtendedMessage {
+    let message = Message {
         key: key.map(|key| Bytes::from(key.to_string())),
         created: Some(created),
         payload: Some(Bytes::from_static(PAYLOAD)),
-        ..ExtendedMessage::default()
+        ..Message::default()
     };
     ProducerBatch {
         source: Source(1),

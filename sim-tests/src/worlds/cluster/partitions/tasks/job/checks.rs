@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde_json::Value;
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::Offset;
 use sprawl_core::streams::{Environment, InputMessage, NoExtensions, QueryRun};
@@ -21,7 +21,7 @@ use crate::invariants::wording::{counted, list, optional};
 
 impl JobPlan {
     /// Checks the errors topic. Returns the watermark that each late message has met, by its id.
-    pub(super) fn check_errors(&self, errors: &[ExtendedMessage]) -> Verdict<BTreeMap<i64, i64>> {
+    pub(super) fn check_errors(&self, errors: &[log::Message]) -> Verdict<BTreeMap<i64, i64>> {
         let mut reports: BTreeMap<i64, Vec<(&str, &str)>> = BTreeMap::new();
         for error in errors {
             let text = header(error, "sprawl-error").unwrap_or_default();
@@ -66,9 +66,9 @@ impl JobPlan {
     /// Checks that an error shows nothing of its row, and adds the id of the message that it names.
     pub(super) fn identify_hidden(
         &self,
-        mut error: ExtendedMessage,
+        mut error: log::Message,
         offsets: &BTreeMap<i64, Offset>,
-    ) -> Verdict<ExtendedMessage> {
+    ) -> Verdict<log::Message> {
         let text = header(&error, "sprawl-error").unwrap_or_default();
         if error.key.is_some()
             || error.payload.as_ref().is_some_and(|payload| !payload.is_empty())
@@ -92,7 +92,7 @@ impl JobPlan {
     }
 
     /// Returns the results that a reader of the output ends up with.
-    pub(super) fn fold(&self, output: &[ExtendedMessage]) -> Verdict<Vec<Outcome>> {
+    pub(super) fn fold(&self, output: &[log::Message]) -> Verdict<Vec<Outcome>> {
         let query = &self.query;
         let shows_order = query.values.first() == Some(&Expr::Field(Side::Left, Field::Id))
             && query.interval().is_none()
@@ -271,7 +271,7 @@ fn parse(payload: &Bytes) -> Value {
     serde_json::from_slice(payload).unwrap_or_default()
 }
 
-fn header<'a>(message: &'a ExtendedMessage, name: &str) -> Option<&'a str> {
+fn header<'a>(message: &'a log::Message, name: &str) -> Option<&'a str> {
     let (_, value) = message.headers.iter().find(|(known, _)| known == name)?;
     str::from_utf8(value.as_deref()?).ok()
 }

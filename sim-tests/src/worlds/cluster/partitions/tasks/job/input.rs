@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log;
 
 use super::JobPlan;
 use crate::plan::SimRng;
@@ -81,7 +81,7 @@ impl Message {
         format!("key{}", self.key)
     }
 
-    pub(super) fn encode(&self) -> ExtendedMessage {
+    pub(super) fn encode(&self) -> log::Message {
         let payload = match &self.body {
             Body::Row(row) => {
                 let mut fields = serde_json::json!(row);
@@ -92,11 +92,11 @@ impl Message {
             Body::Tombstone => None,
             Body::Undecodable => Some(Bytes::from_static(b"{\"k\":")),
         };
-        ExtendedMessage {
+        log::Message {
             key: Some(self.message_key().into()),
             headers: vec![(ID_HEADER.to_owned(), Some(self.id.to_string().into()))],
             payload,
-            ..ExtendedMessage::default()
+            ..log::Message::default()
         }
     }
 }

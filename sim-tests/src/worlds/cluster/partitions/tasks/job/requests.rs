@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::broker::command::{AppendBatch, Command, CommandResponse, PartitionCommand};
-use sprawl_core::broker::log::{ExtendedMessage, WriterSequence};
+use sprawl_core::broker::log::{self, WriterSequence};
 use sprawl_core::broker::request::{FetchFrom, Request, Response};
 use sprawl_core::cluster::metadata::{CatalogChange, Change};
 use sprawl_core::ids::{Offset, Source, TopicName};
@@ -77,7 +77,7 @@ pub(super) async fn end_of(cluster: &Cluster, topic: &TopicName, partition: u32)
 }
 
 /// Returns all messages of a partition.
-pub(super) async fn read(cluster: &Cluster, name: &str, partition: u32) -> Vec<ExtendedMessage> {
+pub(super) async fn read(cluster: &Cluster, name: &str, partition: u32) -> Vec<log::Message> {
     let end = end_of(cluster, &topic(name), partition).await;
     let mut messages = Vec::new();
     let mut offset = Offset(0);

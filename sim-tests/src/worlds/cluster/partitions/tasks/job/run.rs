@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::{join_all, join3};
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log;
 use sprawl_core::cluster::metadata::Change;
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::Offset;
@@ -305,7 +305,7 @@ impl Run {
     }
 
     /// Returns the errors, each with the id of its message.
-    async fn read_errors(&self) -> Verdict<Vec<ExtendedMessage>> {
+    async fn read_errors(&self) -> Verdict<Vec<log::Message>> {
         let errors = read(&self.cluster, self.plan.errors_topic(), 0).await;
         if !self.plan.hides_errors {
             return Ok(errors);

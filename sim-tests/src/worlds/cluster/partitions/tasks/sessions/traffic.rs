@@ -125,10 +125,11 @@ impl Run {
         let request = {
             let ledger = self.ledger.borrow();
             let entry = &ledger.entries[number];
+            let id = format!("mqtt-{number}").parse().expect("an id");
             Request::Publish(PublishRequest {
                 source: Source(number as u64),
                 topic: entry.topic.clone(),
-                draft: entry.message.to_draft(format!("mqtt-{number}").parse().expect("an id")),
+                message: entry.message.to_published(id),
                 options: PublishOptions { delay: entry.delay, ..PublishOptions::default() },
             })
         };

@@ -33,7 +33,7 @@ final class TopicRoutes {
       require(partition >= 0 && partition < leaders.size());
       ranges.put(Long.parseUnsignedLong(range.path("start").asString(""), 16), partition);
     }
-    require(routing.equals("ranges") && ranges.containsKey(0L));
+    require(routing.equals("range") && ranges.containsKey(0L));
   }
 
   /** Returns the node that leads the partition of a message. */

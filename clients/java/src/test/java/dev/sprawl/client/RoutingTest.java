@@ -17,7 +17,7 @@ import org.junit.jupiter.api.Timeout;
 class RoutingTest {
   // With both routings, n1 leads key "21" and id "c", and n2 leads key "foobar" and id "q".
   private static final String BY_RANGES = """
-      "routing": "ranges", "leaders": ["n2", "n1"], "ranges": [
+      "routing": "range", "leaders": ["n2", "n1"], "ranges": [
         {"start": "0000000000000000", "partition": 1},
         {"start": "8000000000000000", "partition": 0}]""";
   private static final String BY_MODULO = """
@@ -101,7 +101,7 @@ class RoutingTest {
   @Test
   void malformedRoutesAreRejected() {
     for (String fields : List.of(BY_MODULO.replace("modulo", "other"),
-        BY_MODULO.replace("modulo", "ranges"), BY_MODULO.replace("leaders", "other"),
+        BY_MODULO.replace("modulo", "range"), BY_MODULO.replace("leaders", "other"),
         BY_RANGES.replace("0000000000000000", "0000000000000001"),
         BY_RANGES.replace("8000", "x000"), BY_RANGES.replace(": 1}", ": 2}"))) {
       var document = Json.read(routes("n1", fields).body());

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join;
 use sprawl_core::broker::command::CommandResponse;
-use sprawl_core::broker::log::{ExtendedMessage, MarkerKind, TransactionMarker};
+use sprawl_core::broker::log::{MarkerKind, Message, TransactionMarker};
 use sprawl_core::broker::request::{LocalRequest, ProducerBatch, Response};
 use sprawl_core::error::{AppendError, Refused};
 use sprawl_core::ids::{KafkaProducer, Offset, PartitionId, Source, SubscriptionId};
@@ -241,10 +241,7 @@ impl<'a> ProducerClient<'a> {
         let payload = Some(Bytes::from_static(b"record"));
         let batch = ProducerBatch {
             source: Source(1),
-            messages: vec![
-                ExtendedMessage { payload, ..ExtendedMessage::default() };
-                count as usize
-            ],
+            messages: vec![Message { payload, ..Message::default() }; count as usize],
             producer: Some((producer, sequence)),
             is_transactional: true,
             needs_replicas: true,

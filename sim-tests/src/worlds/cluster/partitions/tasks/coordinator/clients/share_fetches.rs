@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use sprawl_core::broker::log::{Body, Record};
+use sprawl_core::broker::log::Record;
 use sprawl_core::broker::request::{
     Delivered, LocalRequest, Request, Response, Routed, Settlement,
 };
@@ -241,6 +241,6 @@ fn dead_letter_topic() -> TopicName {
 }
 
 fn payload_of(record: &Record) -> String {
-    let Ok(Body::Message(draft)) = record.body() else { panic!("a record is not a message") };
-    String::from_utf8_lossy(&draft.payload).into_owned()
+    let Ok(Some(message)) = record.message() else { panic!("a record is not a message") };
+    String::from_utf8_lossy(message.payload_bytes()).into_owned()
 }
