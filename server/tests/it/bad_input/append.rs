@@ -2,12 +2,15 @@
 
 pub(super) const APPEND_PATH: &str = "/topics/{topic}/partitions/{partition}/append";
 
-pub(super) const APPEND: [(&str, u16, &str); 20] = [
+pub(super) const APPEND: [(&str, u16, &str); 23] = [
     (r#"{}"#, 400, "missing field `messages`"),
     (r#"{"messages":[]}"#, 422, "at least one message"),
     (r#"{"messages":7}"#, 400, "messages"),
     (r#"{"messages":[{},[]]}"#, 400, "messages[1]: "),
-    (r#"{"messages":[{"ttl":1}]}"#, 400, "field 'ttl'"),
+    (r#"{"messages":[{"expiry":1}]}"#, 400, "field 'expiry'"),
+    (r#"{"messages":[{"ttl":"soon"}]}"#, 400, "ttl: "),
+    (r#"{"messages":[{"priority":10}]}"#, 422, "between 0 and 9"),
+    (r#"{"messages":[{"deliver_at":"now"}]}"#, 422, "deliver_at: "),
     (r#"{"messages":[{"id":""}]}"#, 422, "id: a message id"),
     (r#"{"messages":[{"id":1},{"id":1}]}"#, 422, "occurs twice"),
     (r#"{"messages":[{"id":"m-0"},{}]}"#, 409, "already stored"),

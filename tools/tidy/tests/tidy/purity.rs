@@ -155,6 +155,7 @@ const SERDE: &[(&str, Option<&str>)] = &[
     ("core/src/legacy/peer_request.rs", None),
     ("core/src/broker/routing/wire/error.rs", None),
     ("core/src/broker/routing/wire/mod.rs", None),
+    ("core/src/broker/log/carried.rs", Some("CarriedFrame")),
     ("core/src/broker/log/frame.rs", None),
     ("core/src/broker/log/lanes.rs", None),
     ("core/src/broker/log/publish.rs", None),
