@@ -47,14 +47,14 @@ pub(crate) fn enqueue(
     if let Request::Pull { subscription, .. } = &request {
         pending.pulled_from = Some((subscription.clone(), shard.clone()));
     }
-    let sent = shard.try_send(Call { request, reply });
+    let refusal = shard.try_send(Call { request, reply }).err().map(|error| match error {
+        mpsc::error::TrySendError::Full(_) => Refused::Overloaded("too many requests are waiting"),
+        mpsc::error::TrySendError::Closed(_) => Refused::NotReady,
+    });
     async move {
-        match sent {
-            Ok(()) => pending.receive().await,
-            Err(mpsc::error::TrySendError::Full(_)) => {
-                Response::Refused(Refused::Overloaded("too many requests are waiting"))
-            }
-            Err(mpsc::error::TrySendError::Closed(_)) => Response::Refused(Refused::NotReady),
+        match refusal {
+            None => pending.receive().await,
+            Some(refused) => Response::Refused(refused),
         }
     }
 }

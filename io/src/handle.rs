@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use sprawl_core::broker::log::PublishRequest;
 use sprawl_core::broker::request::{
     LocalRequest, Request, Response, Routed, entry_partition, entry_shard,
@@ -280,23 +281,27 @@ impl NodeHandle {
     /// that share a key or producer are stored in the order in which they were enqueued. After a
     /// key range has moved, a producer's messages keep that order only within each key.
     pub async fn request(&self, request: Request) -> Response {
-        let shards = u16::try_from(self.shards.len()).expect("the shard count fits in u16");
+        self.submit(request).await
+    }
+
+    /// Like [`Self::request`], but enqueues the request at once. The future then need not hold it,
+    /// and is much smaller.
+    pub fn submit(&self, request: Request) -> impl Future<Output = Response> + use<> {
+        let view = self.view();
         // Publishes to a topic that does not exist yet enter at shard 0. The pin is held until the
         // response, so that later ordered publishes enter there too and cannot overtake.
-        let (entry, _pinned) = {
-            let view = self.view();
-            let pinned = if let Request::Publish(submission) = &request {
-                self.pins.pin(&view, std::slice::from_ref(submission))
-            } else if let Request::PublishBatch(items, _) = &request {
-                self.pins.pin(&view, items)
-            } else {
-                None
-            };
-            let entry =
-                if pinned.is_some() { ShardId(0) } else { entry_shard(&view, shards, &request) };
-            (entry, pinned)
+        let pinned = if let Request::Publish(submission) = &request {
+            self.pins.pin(&view, std::slice::from_ref(submission))
+        } else if let Request::PublishBatch(items, _) = &request {
+            self.pins.pin(&view, items)
+        } else {
+            None
         };
-        enqueue(&self.shards, entry, request).await
+        let entry = match pinned {
+            Some(_) => ShardId(0),
+            None => entry_shard(&view, self.shard_count(), &request),
+        };
+        enqueue(&self.shards, entry, request).inspect(move |_| drop(pinned))
     }
 
     /// Sends a request to partitions that this node leads. Unlike [`Self::request`], it enqueues
@@ -309,63 +314,70 @@ impl NodeHandle {
     /// The shard that hosts a partition on this node.
     #[must_use]
     pub fn shard_of(&self, partition: PartitionId) -> ShardId {
-        let shards = u16::try_from(self.shards.len()).expect("the shard count fits in u16");
-        shard_of(partition, shards)
+        shard_of(partition, self.shard_count())
+    }
+
+    /// The number of shards.
+    #[must_use]
+    pub fn shard_count(&self) -> u16 {
+        u16::try_from(self.shards.len()).expect("the shard count fits in u16")
     }
 
     /// Publishes a batch, sending each message to the shard of its partition. Returns one response
     /// per message, in order.
-    pub async fn publish_batch(&self, items: Vec<PublishRequest>) -> Vec<Response> {
-        let shards = u16::try_from(self.shards.len()).expect("the shard count fits in u16");
+    pub async fn publish_batch(&self, mut items: Vec<PublishRequest>) -> Vec<Response> {
+        let count = items.len();
+        if count == 1 {
+            // Only a single publish can share a pack with those of other requests.
+            let response = self.submit(Request::Publish(items.swap_remove(0)));
+            return vec![response.await];
+        }
+
         let view = self.view();
         let pinned = self.pins.pin(&view, &items);
-        let mut outcomes = vec![Response::Unknown; items.len()];
-        let Routed { version, partitions } = Routed::by(&view, &items);
-        let empty_routing = Routed { version, partitions: Vec::new() };
-        let mut parts = vec![(Vec::new(), Vec::new(), empty_routing); shards.into()];
+        let routed = Routed::by(&view, &items);
         // The previous entry partition and its shard, which takes a hash to compute.
         let mut previous = (None, ShardId(0));
-        for (at, (item, partition)) in items.into_iter().zip(partitions).enumerate() {
+        let entries = items.iter().zip(&routed.partitions).map(|(item, partition)| {
             // The entry shard does not depend on leaders or moves, so that the order is kept.
             let is_pinned = pinned.as_ref().is_some_and(|pinned| pinned.holds(&item.topic));
-            let entry = entry_partition(&view, &item).or(partition);
-            let entry = if is_pinned { None } else { entry };
+            let entry = if is_pinned { None } else { entry_partition(&view, item).or(*partition) };
             if entry != previous.0 {
-                previous = (entry, entry.map_or(ShardId(0), |id| shard_of(id, shards)));
+                previous = (entry, entry.map_or(ShardId(0), |id| self.shard_of(id)));
             }
-            let entry = previous.1;
-            let (positions, part, routed) = &mut parts[usize::from(entry.0)];
-            positions.push(at);
+            previous.1
+        });
+        let entries: Vec<ShardId> = entries.collect();
+        if let Some(&first) = entries.first()
+            && entries.iter().all(|entry| *entry == first)
+        {
+            let response = enqueue(&self.shards, first, Request::PublishBatch(items, routed));
+            return outcomes_of(response.await, count);
+        }
+
+        let empty_routing = Routed { version: routed.version, partitions: Vec::new() };
+        let mut parts = vec![(Vec::new(), empty_routing); self.shards.len()];
+        for ((item, partition), entry) in items.into_iter().zip(routed.partitions).zip(&entries) {
+            let (part, routed) = &mut parts[usize::from(entry.0)];
             part.push(item);
             routed.partitions.push(partition);
         }
-        let enqueued = (0..).zip(parts).filter(|(_, (positions, ..))| !positions.is_empty());
         // Enqueue all parts before awaiting the first response.
-        let enqueued = enqueued.map(|(entry, (positions, part, routed))| {
-            (positions, enqueue(&self.shards, ShardId(entry), Request::PublishBatch(part, routed)))
+        let pending = (0..).map(ShardId).zip(parts).map(|(entry, (part, routed))| {
+            let count = part.len();
+            let request = (count > 0).then(|| Request::PublishBatch(part, routed));
+            request.map(|request| (enqueue(&self.shards, entry, request), count))
         });
-        for (positions, pending_response) in enqueued.collect::<Vec<_>>() {
-            match pending_response.await {
-                Response::Batch(all) => {
-                    for (at, outcome) in positions.into_iter().zip(all) {
-                        outcomes[at] = outcome;
-                    }
-                }
-                other @ (Response::Published { .. }
-                | Response::Fetched { .. }
-                | Response::Trimmed { .. }
-                | Response::Command(_)
-                | Response::Pulled(_)
-                | Response::Settled { .. }
-                | Response::Available(_)
-                | Response::Described(_)
-                | Response::Refused(_)
-                | Response::Unknown) => {
-                    positions.into_iter().for_each(|at| outcomes[at] = other.clone());
-                }
-            }
+        let mut outcomes = Vec::with_capacity(self.shards.len());
+        for part in pending.collect::<Vec<_>>() {
+            let of_part = match part {
+                Some((response, count)) => outcomes_of(response.await, count),
+                None => Vec::new(),
+            };
+            outcomes.push(of_part.into_iter());
         }
-        outcomes
+        let next_of = |entry: &ShardId| outcomes[usize::from(entry.0)].next();
+        entries.iter().map(next_of).map(|outcome| outcome.unwrap_or(Response::Unknown)).collect()
     }
 
     /// Sends a request to the control plane.
@@ -437,4 +449,9 @@ impl NodeHandle {
         let reason = ended.wait_for(Option::is_some).await;
         reason.expect("wait_for returns only once a reason is set")
     }
+}
+
+/// Returns the outcome of each of the `count` messages of a batch, also if it failed as a whole.
+fn outcomes_of(response: Response, count: usize) -> Vec<Response> {
+    if let Response::Batch(outcomes) = response { outcomes } else { vec![response; count] }
 }

@@ -246,6 +246,13 @@ pub(crate) struct ShardResources {
 }
 
 impl ShardResources {
+    /// Whether the entries that wait only for followers, summed over all partitions, exceed the
+    /// cache size by more than `reserve` bytes.
+    pub(crate) fn is_replication_backlog_full(&self, reserve: usize) -> bool {
+        let MemoryBudget { in_flight, uncommitted, .. } = self.budget;
+        uncommitted - in_flight > self.options.cache_bytes.saturating_add(reserve)
+    }
+
     pub(crate) fn new(options: ShardOptions, origin: Now) -> Self {
         let mut resources = Self { options, clock: ClusterClock::new(origin), ..Self::default() };
         if let Some(lag_min) = options.adaptive.near_source_lag {
@@ -443,13 +450,6 @@ impl Context<'_> {
     pub(crate) fn is_write_backlog_full(&self) -> bool {
         !self.may_write()
             && self.resources.budget.in_flight >= self.resources.options.in_flight_bytes
-    }
-
-    /// Whether the entries that wait only for followers, summed over all partitions, exceed the
-    /// cache size by more than `reserve` bytes.
-    pub(crate) fn is_replication_backlog_full(&self, reserve: usize) -> bool {
-        let MemoryBudget { in_flight, uncommitted, .. } = self.resources.budget;
-        uncommitted - in_flight > self.resources.options.cache_bytes.saturating_add(reserve)
     }
 
     /// Charges a new entry to the memory budget.

@@ -1,7 +1,7 @@
 //! The data plane: shards that admit, route, store, replicate and deliver messages.
 
 pub mod activity;
-pub mod admission;
+mod admission;
 mod append;
 pub mod command;
 mod context;

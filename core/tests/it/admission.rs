@@ -9,12 +9,15 @@ use sprawl_core::broker::event::ShardInput;
 use sprawl_core::broker::log::{PublishOptions, PublishRequest};
 use sprawl_core::broker::request::{Request, Response, Routed};
 use sprawl_core::cluster::event::ControlRequest;
+use sprawl_core::cluster::metadata::{Change, REPLICATION_LEVEL};
 use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
+use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
 use sprawl_core::state_machine::DiskSpace;
 
-use crate::harness::{Disk, Node, plain_message, published, topic};
+use crate::harness::cluster::brokers::{BrokerCluster, message, name};
+use crate::harness::{Disk, Node, SHARDS, plain_message, published, topic};
 
 /// The longest time that a publish waits in the admission queue.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -86,6 +89,43 @@ fn publishes_of_several_clients_in_one_batch_are_queued_by_client() {
     assert_eq!(outcomes.iter().map(is_shed).collect::<Vec<_>>(), [true, false, true, false]);
     let stored = node.read_all().split_off(2);
     assert!(stored == ["a", "c", "e"] || stored == ["c", "e", "a"], "{stored:?}");
+}
+
+#[test]
+fn publishes_wait_for_slow_followers_while_other_partitions_continue() {
+    let mut nodes = BrokerCluster::new(3);
+    nodes.commit(Change::Raise { level: REPLICATION_LEVEL });
+    nodes.commit(Change::create_topic(name("replicated"), TopicConfig::default()));
+    let slow = nodes.first_partition("replicated");
+    // A topic without followers, on the same shard of the same node.
+    let local = (0..100).map(|number| format!("local-{number}")).find(|topic| {
+        let config = TopicConfig { replication: 1, ..TopicConfig::default() };
+        nodes.commit(Change::create_topic(name(topic), config));
+        let own = nodes.first_partition(topic);
+        own.leader == slow.leader && shard_of(own.id, SHARDS) == shard_of(slow.id, SHARDS)
+    });
+    let local = local.expect("some topic shares the shard");
+
+    nodes.env.partitioned = true;
+    let large = (0..20).map(|number| {
+        let mut publish = message("replicated", &format!("{number:02}"));
+        publish.message.payload = Some(vec![0; 1 << 20].into());
+        nodes.send(slow.leader.0, Request::Publish(publish))
+    });
+    let large: Vec<RequestId> = large.collect();
+    assert!(nodes.env.responses.is_empty(), "{:?}", nodes.env.responses);
+    assert_eq!(nodes.counters(slow.leader.0).queued, 12);
+
+    let other = nodes.publish(slow.leader.0, &local, "other");
+    assert!(matches!(nodes.env.responses[&other], Response::Published { .. }));
+    assert_eq!(nodes.counters(slow.leader.0).queued, 12);
+
+    nodes.env.partitioned = false;
+    nodes.run();
+    for (number, id) in (0..).zip(large) {
+        let response = &nodes.env.responses[&id];
+        assert!(matches!(response, Response::Published { offset, .. } if offset.0 == number));
+    }
 }
 
 #[test]

@@ -64,6 +64,11 @@ use crate::writer::{Job, WriterHandle};
 /// The error for work that needs the object store on a node that has none.
 const NO_OBJECT_STORE: &str = "the data is in the object store, but this node has none configured";
 
+/// The most times that a turn lets other tasks run before it begins.
+const GATHER_ROUNDS_MAX: usize = 4;
+/// The size from which a write gains too little from further inputs to wait for them.
+const GATHERED_BYTES_MAX: usize = 64 << 10;
+
 /// The address of another node, and the disk that is expected there.
 type Destination = (SocketAddr, DiskId);
 
@@ -107,6 +112,22 @@ pub(crate) struct Inbox {
     /// Replication messages from other nodes.
     pub(crate) replicas: mpsc::UnboundedReceiver<ReplicaBatch>,
     pub(crate) stopped: WatchReceiver<Option<ExitReason>>,
+}
+
+impl Inbox {
+    /// Lets the tasks that are ready run first, for as long as they add inputs. A woken task runs
+    /// next, so each input would otherwise get its own turn, write and frames. An idle node has no
+    /// such tasks, and so delays nothing.
+    async fn gather(&self) {
+        let mut queued = 0;
+        for _ in 0..GATHER_ROUNDS_MAX {
+            tokio::task::yield_now().await;
+            let now_queued = self.requests.len() + self.peers.len() + self.replicas.len();
+            if now_queued == std::mem::replace(&mut queued, now_queued) {
+                return;
+            }
+        }
+    }
 }
 
 /// The output channels of a shard loop.
@@ -153,6 +174,8 @@ pub(crate) struct ShardLoop<S, C, T, P> {
     reads: SharedReads,
     /// The writes of this turn, which become one job for each stripe.
     stores: Vec<WriteBatch>,
+    /// Whether the latest write was below [`GATHERED_BYTES_MAX`].
+    has_small_writes: bool,
     /// The partitions to erase after those writes.
     erased: Vec<PartitionId>,
     /// Buffered replication messages, by destination node.
@@ -197,6 +220,7 @@ where
             peer_responders: Responders::new(),
             reads: SharedReads::default(),
             stores: Vec::new(),
+            has_small_writes: true,
             erased: Vec::new(),
             outgoing: BTreeMap::new(),
         }
@@ -251,10 +275,8 @@ where
                 () = &mut self.runner.deadline => {}
             }
 
-            // A woken task runs next, so each publish would otherwise get its own write.
-            let is_publish = matches!(requests[..], [Call { request: Request::Publish(_), .. }]);
-            if is_publish && self.storage.is_blocking() {
-                tokio::task::yield_now().await;
+            if self.has_small_writes && self.storage.is_blocking() {
+                self.inbox.gather().await;
             }
 
             let started_at = self.runner.clock.now().since_start;
@@ -501,8 +523,10 @@ where
             // The shard stops only when the node does.
             let _ = completions.send(Completion::Stored(numbers.into_iter().collect()));
         });
+        let job = Job::stores(stores, done);
+        self.has_small_writes = job.bytes < GATHERED_BYTES_MAX;
         // The writer stops only after a disk failure. Nothing is acknowledged then.
-        self.writer.submit(stripe, Job::stores(stores, done)).await;
+        self.writer.submit(stripe, job).await;
     }
 
     /// Sends a request to another node.

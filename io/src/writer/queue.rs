@@ -47,7 +47,7 @@ enum JobKind {
 pub(crate) struct Job {
     kind: JobKind,
     pub(super) batch: Batch,
-    pub(super) bytes: usize,
+    pub(crate) bytes: usize,
     pub(super) done: Callbacks,
 }
 

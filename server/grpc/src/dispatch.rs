@@ -10,7 +10,7 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
-use futures_util::{StreamExt as _, TryStreamExt as _};
+use futures_util::{FutureExt as _, StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 use opentelemetry::context::FutureExt as _;
 use sprawl_core::cluster::access::Action;
 use sprawl_server_service::access::quota::{ConnectionPermit, Reservation};
@@ -176,14 +176,15 @@ fn spawn_stream(open: OpenStream, class: MethodClass, observation: Observation) 
     stream::poll_fn(move |context| receiver.poll_recv(context)).map(Ok).chain(ending).boxed()
 }
 
-async fn within<T>(
+/// Limits work to a deadline. An `async fn` would have room for `work` three times.
+fn within<T>(
     deadline: Option<Instant>,
     work: impl Future<Output = CallResult<T>>,
-) -> CallResult<T> {
-    let Some(deadline) = deadline else { return work.await };
+) -> impl Future<Output = CallResult<T>> {
+    let Some(deadline) = deadline else { return work.left_future() };
     let message = "the deadline expired; the call may or may not have taken effect";
-    let expired = |_| Err(CallError::interrupted(Code::DeadlineExceeded, message));
-    timeout_at(deadline, work).await.unwrap_or_else(expired)
+    let expired = move |_| Err(CallError::interrupted(Code::DeadlineExceeded, message));
+    timeout_at(deadline, work).unwrap_or_else(expired).right_future()
 }
 
 /// Adds the headers that every response has.

@@ -51,8 +51,8 @@ macro_rules! unary {
     };
 }
 
-/// Wraps a function that decodes its request itself, after admission.
-macro_rules! admitted {
+/// Wraps a function that decodes its request itself, once it has checked its size.
+macro_rules! raw {
     ($function:path) => {
         Handler::Unary(|call, request| Box::pin($function(call, request)))
     };
@@ -67,8 +67,8 @@ macro_rules! streaming {
 }
 
 static METHODS: &[Method] = &[
-    (PUBLISHER, "Publish", Publish, admitted!(publish::single)),
-    (PUBLISHER, "PublishBatch", Publish, admitted!(publish::batch)),
+    (PUBLISHER, "Publish", Publish, raw!(publish::single)),
+    (PUBLISHER, "PublishBatch", Publish, raw!(publish::batch)),
     (PUBLISHER, "PublishStream", Publish, streaming!(publish::stream)),
     (CONSUMER, "Subscribe", Consume, streaming!(subscribe::subscribe)),
     (CONSUMER, "Pull", Consume, unary!(consume::pull)),

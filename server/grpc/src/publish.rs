@@ -7,10 +7,10 @@ use prost::Message;
 use sprawl_core::broker::routing::BATCH_ITEMS_MAX;
 use sprawl_core::cluster::access::Action;
 use sprawl_proto::v1 as pb;
+use sprawl_server_service::access::quota::MESSAGE_BYTES_MIN;
 use sprawl_server_service::authorization::Need;
-use sprawl_server_service::messages::publish::{
-    NewMessage, PreparedMessage, PublishOutcome, StoredAt,
-};
+use sprawl_server_service::messages::prepare::{NewMessage, PreparedMessage, Preparer};
+use sprawl_server_service::messages::publish::{PublishOutcome, StoredAt};
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tonic::Code;
 
@@ -26,8 +26,6 @@ const REQUEST_HEADERS_MAX: usize = 200_000;
 const IN_FLIGHT_MAX: usize = 64;
 /// The maximum size of the unanswered requests of a stream, unless one alone is larger.
 const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
-/// The least that a message counts towards [`IN_FLIGHT_BYTES_MAX`], because of its result.
-const MESSAGE_COST: usize = 512;
 
 /// The results of a submitted batch. Dropping it does not cancel the batch.
 type PendingResults = BoxFuture<'static, CallResult<Vec<pb::PublishResult>>>;
@@ -55,14 +53,12 @@ struct Headers {
 
 pub(crate) async fn single(call: Call, request: RawRequest) -> CallResult<Bytes> {
     let Call { service, caller, .. } = &call;
-    let permit = service.messages().admit(caller, request.bytes.len()).await?;
     check_counts(&request.bytes)?;
     let pb::PublishRequest { message } = decode(&request.bytes)?;
     let message = message.ok_or_else(|| CallError::invalid("message", "is required"))?;
-    let message = prepare(&call, message)?;
-    let PublishOutcome { id, result, .. } =
-        service.messages().publish(caller, &permit, message).await;
-    let id = id.to_string();
+    let message = prepare(&call, &mut service.messages().preparer(caller), message)?;
+    let PublishOutcome { id, result, .. } = service.messages().publish(caller, message).await;
+    let id = String::from(id);
     match result {
         Ok(StoredAt { partition, offset, duplicate }) => {
             Ok(encode(&pb::PublishResponse { id, partition, offset: offset.0, duplicate }))
@@ -71,13 +67,13 @@ pub(crate) async fn single(call: Call, request: RawRequest) -> CallResult<Bytes>
     }
 }
 
-pub(crate) async fn batch(call: Call, request: RawRequest) -> CallResult<Bytes> {
+pub(crate) async fn batch(call: Call, mut request: RawRequest) -> CallResult<Bytes> {
     let Call { service, caller, .. } = &call;
-    let permit = service.messages().admit(caller, request.bytes.len()).await?;
-    check_counts(&request.bytes)?;
+    let count = check_counts(&request.bytes)?;
+    request.reservation.cover_messages(count)?;
     let pb::PublishBatchRequest { messages } = decode(&request.bytes)?;
     let (valid, rejections) = prepare_all(&call, messages);
-    let outcomes = service.messages().publish_batch(caller, &permit, valid).await?;
+    let outcomes = service.messages().publish_batch(caller, valid).await?;
     Ok(encode(&pb::PublishBatchResponse {
         results: merge(rejections, outcomes.into_iter().map(result)),
     }))
@@ -125,25 +121,25 @@ async fn submit_all<'a>(
         let slot = submitted.reserve().await.map_err(|_| CallError::cancelled())?;
         let Some(request) = requests.next().await? else { return Ok(()) };
         let count = check_counts(&request.bytes)?;
-        let cost = request.bytes.len().max(count * MESSAGE_COST).min(IN_FLIGHT_BYTES_MAX);
+        let cost = request.bytes.len().max(count * MESSAGE_BYTES_MIN).min(IN_FLIGHT_BYTES_MAX);
         let share = window.acquire_many(cost as u32).await.expect("the window is never closed");
-        slot.send((submit(call, request).await?, share));
+        slot.send((submit(call, request, count).await?, share));
     }
 }
 
 /// Enqueues one request of a stream. A rejection of the whole batch becomes that of each message.
-async fn submit(call: &Call, request: RawRequest) -> CallResult<PendingResults> {
-    let admitted = call.service.messages().admit(&call.caller, request.bytes.len()).await;
+async fn submit(call: &Call, mut request: RawRequest, count: usize) -> CallResult<PendingResults> {
+    let covered = request.reservation.cover_messages(count);
     let pb::PublishStreamRequest { messages } = decode(&request.bytes)?;
     let (mut valid, rejections) = prepare_all(call, messages);
-    if admitted.is_ok() {
+    if covered.is_ok() {
         call.service.messages().check_schemas(&mut valid).await;
     }
     let Call { service, caller, .. } = call.clone();
     let mut pending: PendingResults = Box::pin(async move {
         let _request = request;
-        let outcomes = match admitted {
-            Ok(permit) => service.messages().publish_batch(&caller, &permit, valid).await,
+        let outcomes = match covered {
+            Ok(()) => service.messages().publish_batch(&caller, valid).await,
             Err(error) => Err(error),
         };
         Ok(match outcomes {
@@ -152,7 +148,7 @@ async fn submit(call: &Call, request: RawRequest) -> CallResult<PendingResults> 
         })
     });
     // The first poll enqueues the batch, and so fixes its order. A task then completes it, so that
-    // a client that does not read its responses holds no share of the admission window.
+    // a client that does not read its responses holds none of the request buffers.
     if let Some(results) = tokio::task::unconstrained(&mut pending).now_or_never() {
         return Ok(Box::pin(future::ready(results)));
     }
@@ -174,9 +170,13 @@ fn check_counts(request: &Bytes) -> CallResult<usize> {
     Ok(messages)
 }
 
-fn prepare(call: &Call, message: pb::NewMessage) -> CallResult<PreparedMessage> {
+fn prepare(
+    call: &Call,
+    preparer: &mut Preparer<'_>,
+    message: pb::NewMessage,
+) -> CallResult<PreparedMessage> {
     let message = NewMessage {
-        topic: message.topic,
+        topic: &message.topic,
         payload: message.payload,
         id: message.id,
         key: message.key,
@@ -190,7 +190,7 @@ fn prepare(call: &Call, message: pb::NewMessage) -> CallResult<PreparedMessage> 
         expected_offset: message.expected_offset,
     };
     let message = message.scheduled(call.deliver_at.as_deref(), &call.service)?;
-    Ok(call.service.messages().prepare(&call.caller, message)?)
+    Ok(preparer.prepare(message)?)
 }
 
 /// Returns the valid messages and, for every message, the reason if it was rejected.
@@ -199,7 +199,8 @@ fn prepare_all(
     messages: Vec<pb::NewMessage>,
 ) -> (Vec<PreparedMessage>, Vec<Option<CallError>>) {
     let mut valid = Vec::with_capacity(messages.len());
-    let prepared = messages.into_iter().map(|message| prepare(call, message));
+    let mut preparer = call.service.messages().preparer(&call.caller);
+    let prepared = messages.into_iter().map(|message| prepare(call, &mut preparer, message));
     let rejections = prepared.map(|one| one.map(|message| valid.push(message)).err()).collect();
     (valid, rejections)
 }
@@ -214,7 +215,7 @@ fn merge(
 }
 
 fn result(outcome: PublishOutcome) -> pb::PublishResult {
-    let id = outcome.id.to_string();
+    let id = String::from(outcome.id);
     match outcome.result {
         Ok(StoredAt { partition, offset, duplicate }) => {
             let stored = pb::Stored::Yes.into();

@@ -26,7 +26,7 @@ const KEPT_BUFFER_BYTES_MAX: usize = 8 << 10;
 /// An encoded request, charged to its client's budget until it is dropped.
 pub(crate) struct RawRequest {
     pub(crate) bytes: Bytes,
-    _reservation: Reservation,
+    pub(crate) reservation: Reservation,
 }
 
 /// The requests of one call.
@@ -94,7 +94,7 @@ impl RequestReader {
             self.messages = split_messages(self.body.clone(), self.bytes_max);
             self.has_grown = false;
         }
-        Ok(Some(RawRequest { bytes, _reservation: reservation }))
+        Ok(Some(RawRequest { bytes, reservation }))
     }
 
     /// Returns the first request, which must arrive in time.

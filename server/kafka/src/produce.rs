@@ -16,6 +16,7 @@ use sprawl_core::broker::log::PAYLOAD_BYTES_MAX;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::time::WallTime;
 use sprawl_core::zoo::is_planted;
+use sprawl_server_service::access::budget::BudgetShare;
 use sprawl_server_service::access::quota::ClientQuota;
 use sprawl_server_service::{ErrorKind, ServiceError, WAIT_MAX};
 use tokio::task::JoinHandle;
@@ -41,6 +42,9 @@ const RECORD_ERRORS_MAX: usize = 1_000;
 
 /// The interval at which a batch retries to get space in its client's quota of buffered bytes.
 const BUFFER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The interval at which a batch looks for room in its shard's budget.
+const ROOM_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A request whose batches are submitted or rejected.
 pub(crate) struct PendingProduce {
@@ -314,8 +318,8 @@ impl Submitter<'_> {
         Ok(records)
     }
 
-    /// Admits and enqueues a batch. Its own task awaits the outcome, so that a client that does not
-    /// read its responses holds no admission permit. If records break the topic's schema, `invalid`
+    /// Enqueues a batch. Its own task awaits the outcome, so that a client that does not
+    /// read its responses holds no budget. If records break the topic's schema, `invalid`
     /// gets their positions.
     async fn start(
         &self,
@@ -326,13 +330,34 @@ impl Submitter<'_> {
         let RequestContext { service, kafka, caller, .. } = *self.ctx;
         let bytes = records.footprint();
         let _reservation = self.quota.reserve(bytes)?;
-        let permit = service.messages().admit(caller, bytes).await?;
+        let share = self.await_room(target, bytes).await?;
+        service.memory().check_for_publish()?;
         let rejected = kafka.check_record_schemas(target, &records).await;
         if let Some((_, error)) = rejected.first() {
             *invalid = rejected.iter().take(RECORD_ERRORS_MAX).map(|(at, _)| *at as i32).collect();
             return Err(error.clone());
         }
-        Ok(tokio::spawn(kafka.start_produce(caller, permit, target, records)?))
+        Ok(tokio::spawn(kafka.start_produce(caller, share, target, records)?))
+    }
+
+    /// Stops reading the connection while its client has used up its part of the shard's budget.
+    /// Like Kafka, the node then slows down a producer that outruns the disks, and rejects nothing.
+    async fn await_room(
+        &self,
+        target: &ProduceTarget,
+        bytes: usize,
+    ) -> Result<BudgetShare, ServiceError> {
+        let budget = self.ctx.service.produce_budget(target.partition);
+        let mut share = budget.share(self.ctx.caller.share_key());
+        // Any room will do, or small batches would starve a large one.
+        while !share.try_grow(1) {
+            if Instant::now() >= self.deadline {
+                return Err(ServiceError::OverQuota);
+            }
+            sleep(ROOM_RETRY_INTERVAL).await;
+        }
+        share.resize(bytes);
+        Ok(share)
     }
 
     /// Waits until a quota allows a retry. Fails for every other error.

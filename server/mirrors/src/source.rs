@@ -412,7 +412,7 @@ impl Mirrors {
 fn parse_mirrored(name: &str) -> Result<TopicName, ServiceError> {
     match TopicName::parse_any(name) {
         Ok(topic) if !topic.is_system() || origin_of(&topic).is_some() => Ok(topic),
-        Ok(_) | Err(_) => sprawl_server_service::messages::publish::parse_topic(name),
+        Ok(_) | Err(_) => sprawl_server_service::messages::prepare::parse_topic(name),
     }
 }
 

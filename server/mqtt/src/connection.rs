@@ -111,9 +111,11 @@ impl<S: Socket> Connection<S> {
             self.transport.count_traffic(mqtt.service.mqtt_statistics());
             polled.err().map_or(Poll::Pending, Poll::Ready)
         });
+        // Each poll locks the token, so a shared one would be contended.
+        let shutdown = mqtt.service.shutdown_token().child_token();
         tokio::select! {
             biased;
-            () = mqtt.service.shutting_down() => Ending::ByServer(Code::ServerShuttingDown),
+            () = shutdown.cancelled() => Ending::ByServer(Code::ServerShuttingDown),
             () = permit.connection.closed() => Ending::ByServer(Code::AdministrativeAction),
             ending = serving => ending,
         }

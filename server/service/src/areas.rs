@@ -19,7 +19,7 @@ use crate::groups::Groups;
 use crate::groups::sessions::MemberSessions;
 use crate::insight::{Insight, Insights};
 use crate::memory::{Memory, MemoryState};
-use crate::messages::MessagesState;
+use crate::messages::lanes::NodeLanes;
 use crate::messages::tombstones::{StrayKeyCache, Tombstones};
 use crate::messages::{Messages, Redrives, Subscriptions};
 use crate::monitor::{Monitor, Monitoring};
@@ -43,7 +43,7 @@ pub(crate) struct Areas {
     groups: MemberSessions,
     insights: Option<Insight>,
     memory: MemoryState,
-    messages: MessagesState,
+    lanes: NodeLanes,
     monitoring: Option<Arc<Monitor>>,
     mqtt: OnceLock<Box<dyn TopicMapping>>,
     placement: PlacementState,
@@ -70,7 +70,7 @@ impl Areas {
             groups: MemberSessions::default(),
             insights: insight.map(Insight::new),
             memory: MemoryState::default(),
-            messages: MessagesState::new(settings.limits.bodies_bytes_max / 4),
+            lanes: NodeLanes::default(),
             monitoring: monitor.map(Monitor::new),
             mqtt: OnceLock::new(),
             placement: PlacementState::default(),
@@ -142,7 +142,7 @@ impl Service {
 
     /// Returns the handle for publishing, reading and settling.
     pub fn messages(&self) -> Messages<'_> {
-        Messages::new(self, &self.0.areas.messages)
+        Messages::new(self, &self.0.areas.lanes)
     }
 
     /// Returns the handle for the metrics history.

@@ -28,9 +28,17 @@ pub enum ServiceError {
     /// The client has used up its quota of buffered bytes.
     #[error("the node is overloaded, and this client has used its share of the request buffer")]
     OverQuota,
-    /// A publish was not admitted in time.
-    #[error("the node is overloaded: the publish waited too long for admission")]
-    AdmissionTimeout,
+    /// A message belongs to a batch that its writer's lane has left behind (rule D9).
+    #[error(
+        "Sprawl-Writer: the lane has moved on from number {number} to {newest}; the message may \
+         or may not have been stored"
+    )]
+    LaneMovedOn {
+        /// The number of the message's batch.
+        number: u64,
+        /// The number of the lane's newest batch.
+        newest: u64,
+    },
     /// The node, a partition or the object store cannot serve the request at present.
     #[error("{0}")]
     Unavailable(String),
@@ -106,9 +114,8 @@ impl ServiceError {
             Self::Refused(refused) => classify(refused),
             Self::Invalid(_) => ErrorKind::Invalid,
             Self::NotFound(_) => ErrorKind::NotFound,
-            Self::Conflict(_) => ErrorKind::Conflict,
+            Self::Conflict(_) | Self::LaneMovedOn { .. } => ErrorKind::Conflict,
             Self::OverQuota => ErrorKind::OverQuota,
-            Self::AdmissionTimeout => ErrorKind::Overloaded,
             Self::Unavailable(_) => ErrorKind::Unavailable,
             Self::Corrupt(_) => ErrorKind::Corrupt,
             Self::OutcomeUnknown(_) => ErrorKind::OutcomeUnknown,
@@ -129,6 +136,7 @@ impl ServiceError {
         matches!(
             self,
             Self::OutcomeUnknown(_)
+                | Self::LaneMovedOn { .. }
                 | Self::Refused(
                     Refused::NumberPassed { .. }
                         | Refused::Append(AppendError::SequencePassed { .. })

@@ -66,7 +66,7 @@ pub use sprawl_server_host as host;
 #[cfg(not(madsim))]
 pub use sprawl_server_telemetry as telemetry;
 
-use access::budget::ByteBudget;
+use access::budget::{ByteBudget, produce_budgets};
 use access::quota::ClientQuotas;
 use areas::Areas;
 use id_generator::IdGenerator;
@@ -92,6 +92,7 @@ struct Shared {
     read_budget: ByteBudget,
     frame_budget: ByteBudget,
     large_request_budget: ByteBudget,
+    produce_budgets: Vec<ByteBudget>,
     shutdown: CancellationToken,
     security: SecuritySettings,
     areas: Areas,
@@ -115,6 +116,7 @@ impl Service {
         let me = node.identity();
         let prefix = format!("{}{}-", connected::id_prefix(me.disk), me.boot.0);
         let clients = clients::Registry::new(me.name.clone(), prefix);
+        let produce_budgets = produce_budgets(limits.bodies_bytes_max, node.shard_count());
         Self(Arc::new(Shared {
             node,
             address,
@@ -128,6 +130,7 @@ impl Service {
             read_budget: ByteBudget::new(limits.bodies_bytes_max / 2),
             frame_budget: ByteBudget::new(limits.body_bytes_max.max(limits.bodies_bytes_max / 2)),
             large_request_budget: ByteBudget::new(limits.bodies_bytes_max),
+            produce_budgets,
             shutdown,
             security,
             areas,

@@ -99,6 +99,10 @@ fn finished_batch_is_refused_and_stores_nothing() {
         // The lane does not apply to an id that the user has chosen.
         let late = publish(at, form, &first, &["w-a", "w-late", "chosen"]);
         assert_eq!(late, ["409", "409", "duplicate 1"], "{form}");
+        let refusal = send(at, form, &first, &["w-late"]).json()[0].take();
+        let detail = refusal["detail"].as_str().expect("a detail");
+        assert!(detail.contains("the lane has moved on from number 1 to 2"), "{detail}");
+        assert_eq!(refusal["stored"], "unknown");
         assert_eq!(publish(at, form, &writer("w/1/1"), &["w-c"]), ["new 3"], "another lane");
         assert_stored(at, &["w-a", "chosen", "w-b", "w-c"]);
         assert_eq!(window_ids(at), 1, "{form}");

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A scheduler that gives each key an equal share, measured in the unit passed to `charge`.
 #[derive(Debug)]
-pub struct FairQueue<K> {
+pub(super) struct FairQueue<K> {
     /// The tag of each waiting key, and of each departed key whose tag is still in the future.
     tags: BTreeMap<K, u64>,
     waiting: BTreeSet<(u64, K)>,
@@ -27,7 +27,7 @@ impl<K> Default for FairQueue<K> {
 
 impl<K: Copy + Ord> FairQueue<K> {
     /// Adds a key. Does nothing if the key is already waiting.
-    pub fn join(&mut self, key: K) {
+    pub(super) fn join(&mut self, key: K) {
         let tag = *self.tags.entry(key).or_insert(self.now);
         if self.departed.remove(&(tag, key)) || !self.waiting.contains(&(tag, key)) {
             let tag = tag.max(self.now);
@@ -36,17 +36,18 @@ impl<K: Copy + Ord> FairQueue<K> {
         }
     }
 
-    /// Returns the key to serve next.
-    pub fn next(&self) -> Option<K> {
-        self.waiting.first().map(|&(_, key)| key)
+    /// Returns the waiting keys, beginning with the one to serve next.
+    pub(super) fn in_order(&self) -> impl Iterator<Item = K> {
+        self.waiting.iter().map(|&(_, key)| key)
     }
 
     /// Records that `key` was served `amount`.
-    pub fn charge(&mut self, key: K, amount: u64) {
+    pub(super) fn charge(&mut self, key: K, amount: u64) {
         let Some(tag) = self.tags.get_mut(&key) else { return };
         if self.waiting.remove(&(*tag, key)) {
             self.now = self.now.max(*tag);
-            *tag += amount;
+            // A key that was passed over saves up no credit.
+            *tag = self.now + amount;
             self.waiting.insert((*tag, key));
         }
         // Forget departed keys whose tags have passed.
@@ -57,7 +58,7 @@ impl<K: Copy + Ord> FairQueue<K> {
     }
 
     /// Removes a key from the waiting set.
-    pub fn leave(&mut self, key: K) {
+    pub(super) fn leave(&mut self, key: K) {
         if let Some(&tag) = self.tags.get(&key)
             && self.waiting.remove(&(tag, key))
         {
@@ -72,7 +73,7 @@ impl<K: Copy + Ord> FairQueue<K> {
     }
 
     /// Returns the number of waiting keys.
-    pub fn waiting(&self) -> usize {
+    pub(super) fn waiting(&self) -> usize {
         self.waiting.len()
     }
 }
@@ -84,7 +85,7 @@ mod tests {
     fn serve(queue: &mut FairQueue<char>, amount: impl Fn(char) -> u64, count: usize) -> String {
         let mut order = String::new();
         for _ in 0..count {
-            let key = queue.next().expect("a key is waiting");
+            let key = queue.in_order().next().expect("a key is waiting");
             order.push(key);
             queue.charge(key, amount(key));
         }
@@ -111,13 +112,22 @@ mod tests {
     }
 
     #[test]
+    fn key_that_was_passed_over_gets_no_credit() {
+        let mut queue = FairQueue::default();
+        queue.join('a');
+        queue.join('b');
+        (0..10).for_each(|_| queue.charge('a', 100));
+        assert_eq!(serve(&mut queue, |_| 100, 6), "bababa");
+    }
+
+    #[test]
     fn leaving_and_coming_back_gains_nothing() {
         let mut queue = FairQueue::default();
         queue.join('a');
         queue.join('b');
         let mut order = String::new();
         for _ in 0..12 {
-            let key = queue.next().expect("a key is waiting");
+            let key = queue.in_order().next().expect("a key is waiting");
             order.push(key);
             queue.charge(key, 100);
             if key == 'b' {
@@ -136,7 +146,7 @@ mod tests {
             queue.join(key);
             queue.charge(key, 1);
             queue.leave(key);
-            let next = queue.next().expect("key 0 is waiting");
+            let next = queue.in_order().next().expect("key 0 is waiting");
             queue.charge(next, 10);
         }
         assert_eq!(queue.waiting(), 1);

@@ -30,6 +30,13 @@
 //! These are dead letters and the node's events.
 //!
 //! *Without it:* a dead letter waits behind messages that may never be delivered either.
+//!
+//! # L7. Publishes wait while their partition's replication backlog is full
+//!
+//! Those for other partitions pass them.
+//!
+//! *Without it:* a client that sends faster than the followers write is rejected instead of slowed
+//! down, although nothing has failed.
 
 mod events;
 mod fair_queue;
@@ -38,19 +45,18 @@ mod window;
 
 use std::time::Duration;
 
-pub use fair_queue::FairQueue;
 pub(crate) use queue::QueuedAppends;
-pub use window::AdmissionWindow;
 
 use super::log::PublishRequest;
 use super::options::ShardOptions;
 use super::status::{AdmissionStatus, LoadLevel};
 use crate::error::Refused;
+use crate::ids::PartitionId;
 use crate::small_limits::Limit;
 use crate::time::{Now, Time};
 use events::LoadAnnouncer;
 use queue::{AdmissionQueue, QueueLimit};
-use window::RATE_MIN;
+use window::{AdmissionWindow, RATE_MIN};
 
 /// The minimum size of the window, in bytes.
 const WINDOW_MIN: Limit<usize> = Limit::new(64 << 10, "admission-window-bytes", &[4_000, 16_000]);
@@ -66,6 +72,8 @@ const SEVERE_EIGHTHS: usize = 7;
 pub(crate) struct Admission {
     window: AdmissionWindow,
     queue: AdmissionQueue,
+    /// Whether all queued publishes wait for their partitions, and none for the window.
+    only_partitions_are_full: bool,
     announcer: LoadAnnouncer,
 }
 
@@ -76,22 +84,31 @@ impl Admission {
         Self {
             window,
             queue: AdmissionQueue::new(options.waiting_bytes),
+            only_partitions_are_full: false,
             announcer: LoadAnnouncer::new(name),
         }
     }
 
-    /// Whether a publish may bypass the queue while `in_flight` bytes are not yet durable.
+    /// Whether no publish has to wait for the window while `in_flight` bytes are not yet durable.
     pub(crate) fn is_open(&self, in_flight: usize) -> bool {
-        self.queue.is_empty() && self.window.is_open(in_flight)
+        (self.queue.is_empty() || self.only_partitions_are_full) && self.window.is_open(in_flight)
+    }
+
+    /// Whether a publish to a partition that has room may bypass the queue.
+    pub(crate) fn is_open_to(&self, partition: PartitionId, in_flight: usize) -> bool {
+        self.is_open(in_flight) && !self.queue.holds(partition)
     }
 
     /// Queues publishes, or returns them with the reason for their rejection.
     pub(crate) fn enqueue(
         &mut self,
         waiting: QueuedAppends,
+        in_flight: usize,
         now: Now,
     ) -> Result<(), (QueuedAppends, Refused)> {
-        self.window.mark_saturated();
+        if !self.is_open(in_flight) {
+            self.window.mark_saturated();
+        }
         let clients = self.queue.clients().max(1);
         let rate = self.window.rate();
         let drain_time = |bytes: usize, client_count: usize| {
@@ -119,9 +136,16 @@ impl Admission {
         })
     }
 
-    /// Dequeues the next publishes, if the window is open.
-    pub(crate) fn next(&mut self, in_flight: usize) -> Option<QueuedAppends> {
-        if self.window.is_open(in_flight) { self.queue.next() } else { None }
+    /// Dequeues the next publishes for a partition that has room, if the window is open.
+    pub(crate) fn next(
+        &mut self,
+        in_flight: usize,
+        has_room: impl Fn(PartitionId) -> bool,
+    ) -> Option<QueuedAppends> {
+        let is_open = self.window.is_open(in_flight);
+        let next = if is_open { self.queue.next(has_room) } else { None };
+        self.only_partitions_are_full = is_open && next.is_none();
+        next
     }
 
     /// Removes queued publishes whose deadline has passed, and returns them with their error.

@@ -162,12 +162,22 @@ impl AdmissionQueue {
         }
     }
 
-    /// Dequeues the next publishes in fair order.
-    pub(super) fn next(&mut self) -> Option<QueuedAppends> {
-        let from = self.schedule.next()?;
-        let client = self.clients.get(&from).expect("a scheduled client has queued publishes");
-        let partition = client.schedule.next().expect("a queued client has a scheduled partition");
+    /// Dequeues the next publishes in fair order, and passes over the partitions without room.
+    pub(super) fn next(&mut self, has_room: impl Fn(PartitionId) -> bool) -> Option<QueuedAppends> {
+        // Few partitions lack room, but many clients may wait for them.
+        if !self.partitions.keys().copied().any(&has_room) {
+            return None;
+        }
+        let (from, partition) = self.schedule.in_order().find_map(|from| {
+            let client = self.clients.get(&from).expect("a scheduled client has queued publishes");
+            Some((from, client.schedule.in_order().find(|&partition| has_room(partition))?))
+        })?;
         Some(self.take(from, partition, true))
+    }
+
+    /// Whether publishes for this partition are queued.
+    pub(super) fn holds(&self, partition: PartitionId) -> bool {
+        self.partitions.contains_key(&partition)
     }
 
     /// Removes an entry whose deadline has passed, without charging it to the client's share.
@@ -363,7 +373,7 @@ mod tests {
                 .push(waiting(2, partition, number, Priority::NORMAL), LATER)
                 .expect("the queue has space");
         }
-        let order: Vec<String> = std::iter::from_fn(|| queue.next())
+        let order: Vec<String> = std::iter::from_fn(|| queue.next(|_| true))
             .filter_map(|one| Some(one.appends[0].content.messages()[0].id.as_ref()?.to_string()))
             .collect();
         let first: Vec<&str> = order.iter().take(8).map(|id| &id[..1]).collect();
@@ -381,7 +391,7 @@ mod tests {
         let mut queue = AdmissionQueue::new(ROOM);
         queue.push(waiting(1, 1, 0, Priority::NORMAL), Time(10)).expect("the queue has space");
         queue.push(waiting(1, 1, 1, Priority::NORMAL), Time(20)).expect("the queue has space");
-        assert!(queue.next().is_some());
+        assert!(queue.next(|_| true).is_some());
         assert!(queue.pop_expired(Time(10)).is_none(), "a dequeued publish does not expire");
         assert!(queue.pop_expired(Time(20)).is_some());
         assert!(queue.is_empty() && queue.wakeup().is_none());
@@ -401,7 +411,7 @@ mod tests {
         }
         assert_eq!(std::iter::from_fn(|| queue.pop_expired(Time(10))).count(), 10);
         assert_eq!(queue.check(), Ok(()));
-        let taken = std::iter::from_fn(|| queue.next()).take(10);
+        let taken = std::iter::from_fn(|| queue.next(|_| true)).take(10);
         let of_first = taken.filter(|one| one.partition == PartitionId(1)).count();
         assert_eq!(of_first, 5, "expired publishes must not reduce the client's share");
     }
@@ -414,7 +424,7 @@ mod tests {
                 .push(waiting(1, 1, number, Priority::NORMAL), LATER)
                 .expect("the queue has space");
             if number > 0 {
-                assert!(queue.next().is_some());
+                assert!(queue.next(|_| true).is_some());
             }
         }
         assert_eq!(queue.deadlines.len(), 1);

@@ -30,7 +30,7 @@ pub(super) const RATE_MIN: u64 = 1 << 20;
 
 /// An adaptive limit on the bytes in flight to the disk.
 #[derive(Debug)]
-pub struct AdmissionWindow {
+pub(super) struct AdmissionWindow {
     limit: usize,
     min: usize,
     max: usize,
@@ -58,8 +58,7 @@ struct Probe {
 
 impl AdmissionWindow {
     /// Creates a window that stays between `min` and `max` bytes.
-    #[must_use]
-    pub fn new(min: usize, max: usize) -> Self {
+    pub(super) fn new(min: usize, max: usize) -> Self {
         let limit = LIMIT_START.get().max(min).min(max);
         Self {
             limit,
@@ -76,19 +75,19 @@ impl AdmissionWindow {
 
     /// Whether more bytes may be submitted. Writes are not split, so the last may exceed the
     /// window.
-    pub fn is_open(&self, in_flight: usize) -> bool {
+    pub(super) fn is_open(&self, in_flight: usize) -> bool {
         in_flight < self.limit
     }
 
     /// Records that a publish had to wait for the window.
-    pub fn mark_saturated(&mut self) {
+    pub(super) fn mark_saturated(&mut self) {
         self.saturated = true;
     }
 
     /// Ends the latency probe once its bytes are durable, resizes the window, and starts the next
     /// probe. `submitted` is the total bytes sent to the disk, of which `in_flight` are not yet
     /// durable.
-    pub fn observe(&mut self, now: Time, submitted: u64, in_flight: usize) {
+    pub(super) fn observe(&mut self, now: Time, submitted: u64, in_flight: usize) {
         if self.wakeup().is_some_and(|at| at <= now) {
             self.latency = None;
         }
@@ -137,18 +136,18 @@ impl AdmissionWindow {
     }
 
     /// Returns the current size of the window, in bytes.
-    pub fn limit(&self) -> usize {
+    pub(super) fn limit(&self) -> usize {
         self.limit
     }
 
     /// Returns the smoothed commit latency, or zero if it has expired.
-    pub fn latency(&self) -> Duration {
+    pub(super) fn latency(&self) -> Duration {
         self.latency.unwrap_or_default()
     }
 
     /// Returns the smoothed write rate under saturation, in bytes per second; never 0. Returns
     /// `None` until a probe has ended during which a publish waited.
-    pub fn rate(&self) -> Option<u64> {
+    pub(super) fn rate(&self) -> Option<u64> {
         self.rate.map(|rate| rate.max(RATE_MIN))
     }
 }

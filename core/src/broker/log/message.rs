@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::topic::TopicConfig;
 use crate::ids::{IdHash, MessageId, Priority, ProducerId, Sequence};
 use crate::records::{HEADER_OVERHEAD_BYTES, Reader, RecordView, Records};
 use crate::time::WallTime;
@@ -61,6 +62,15 @@ pub struct AppendOptions {
     pub priority: Priority,
     /// Set if the message is the copy of a tombstone. No client can set it.
     pub tombstone_copy: Option<TombstoneCopy>,
+}
+
+impl AppendOptions {
+    /// Returns the ttl or the retention that would remove a delayed message before it is due.
+    #[must_use]
+    pub fn lifetime_before_due(&self, config: &TopicConfig) -> Option<Duration> {
+        let lifetime = [self.ttl.or(config.ttl), config.retention].into_iter().flatten().min()?;
+        (!self.delay.is_zero() && lifetime <= self.delay).then_some(lifetime)
+    }
 }
 
 /// A writer's identity, and its sequence number for the first message of a batch.

@@ -5,7 +5,7 @@ use super::duplicates::Candidate;
 use super::partition_log::PartitionLog;
 use crate::broker::append::{Content, Deduplication};
 use crate::broker::context::Context;
-use crate::broker::log::{AppendOptions, DELAYED_MAX};
+use crate::broker::log::DELAYED_MAX;
 use crate::cluster::metadata::WriteMode;
 use crate::error::{AppendError, Refused};
 use crate::ids::{Offset, Source};
@@ -23,7 +23,7 @@ impl Partition {
     pub(super) fn capacity(&self, ctx: &Context<'_>) -> Capacity {
         let shortage = if !ctx.may_append_to(&self.log.view.topic) {
             Some(Refused::DiskFull)
-        } else if self.is_replication_backlog_full(ctx) {
+        } else if self.is_replication_backlog_full(ctx.resources) {
             Some(Refused::Overloaded(
                 "too many bytes wait for replication to the partition's followers; retry later",
             ))
@@ -65,12 +65,8 @@ impl Partition {
         }
 
         let config = &self.log.view.config;
-        let expires_before_due = |options: &AppendOptions| {
-            let lifetimes = [options.ttl.or(config.ttl), config.retention];
-            lifetimes.into_iter().flatten().any(|lifetime| lifetime <= options.delay)
-        };
         let delayed = || content.options().iter().filter(|options| !options.delay.is_zero());
-        if delayed().any(expires_before_due) {
+        if delayed().any(|options| options.lifetime_before_due(config).is_some()) {
             return Err(Refused::ExpiresBeforeDue);
         }
 

@@ -24,7 +24,7 @@
 
 use super::Partition;
 use super::partition_log::PartitionLog;
-use crate::broker::context::{Context, ScanKey};
+use crate::broker::context::{Context, ScanKey, ShardResources};
 use crate::broker::event::ShardEffect;
 use crate::broker::log::{ControlRecord, Record, WriteBatch};
 use crate::broker::replication::message::ReplicaMessage;
@@ -37,7 +37,7 @@ use crate::small_limits::Limit;
 use crate::time::{Time, WallTime};
 use crate::zoo::is_planted;
 
-/// The maximum uncommitted bytes per partition. Further publishes are rejected.
+/// The maximum uncommitted bytes per partition. Further publishes wait in the admission queue.
 const UNCOMMITTED_BYTES_MAX: Limit<usize> =
     Limit::new(8 << 20, "uncommitted-bytes", &[1_000, 8_000]);
 /// The uncommitted bytes below which a partition may use the reserve (rule L5).
@@ -62,14 +62,27 @@ impl Partition {
     }
 
     /// Whether the partition or the shard has reached its limit of uncommitted bytes.
-    pub(super) fn is_replication_backlog_full(&self, ctx: &Context<'_>) -> bool {
-        // A compaction round has its own limit, and appends a block whenever one commits. If its
-        // blocks counted here, large ones would keep publishes out for the whole round.
-        let bytes = self.log.uncommitted_bytes.saturating_sub(self.compaction.uncommitted_bytes());
+    pub(super) fn is_replication_backlog_full(&self, resources: &ShardResources) -> bool {
+        let bytes = self.backlog_bytes();
         let small_bytes = SMALL_BACKLOG_BYTES.get();
         let is_small = bytes < small_bytes;
         let reserve = if is_small { BACKLOG_RESERVE_FACTOR * small_bytes } else { 0 };
-        UNCOMMITTED_BYTES_MAX.is_reached(bytes) || ctx.is_replication_backlog_full(reserve)
+        UNCOMMITTED_BYTES_MAX.is_reached(bytes) || resources.is_replication_backlog_full(reserve)
+    }
+
+    /// Whether publishes wait until the backlog has room (rule L7). A small backlog is full only
+    /// when the shard's reserve is used up, and then thousands of partitions could wait at once.
+    pub(in crate::broker) fn awaits_followers(&self, resources: &ShardResources) -> bool {
+        self.backlog_bytes() >= SMALL_BACKLOG_BYTES.get()
+            && self.is_replication_backlog_full(resources)
+            && self.log.replica.leading()
+            && !self.log.view.frozen
+    }
+
+    fn backlog_bytes(&self) -> usize {
+        // A compaction round has its own limit, and appends a block whenever one commits. If its
+        // blocks counted here, large ones would keep publishes out for the whole round.
+        self.log.uncommitted_bytes.saturating_sub(self.compaction.uncommitted_bytes())
     }
 
     /// Applies new metadata, which may change this replica's role or the ISR.

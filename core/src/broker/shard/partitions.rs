@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use crate::broker::context::Context;
+use crate::broker::context::{Context, ShardResources};
 use crate::broker::log::Replica;
 use crate::broker::partition::Partition;
 use crate::broker::replication::message::ReplicaMessage;
@@ -64,6 +64,11 @@ impl Partitions {
 
     pub(super) fn contains(&self, id: PartitionId) -> bool {
         self.open.contains_key(&id)
+    }
+
+    /// Whether publishes to a partition need not wait for its followers (rule L7).
+    pub(super) fn has_room(&self, id: PartitionId, resources: &ShardResources) -> bool {
+        self.get(id).is_none_or(|partition| !partition.awaits_followers(resources))
     }
 
     pub(super) fn get(&self, id: PartitionId) -> Option<&Partition> {

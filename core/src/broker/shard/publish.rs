@@ -78,7 +78,9 @@ impl Shard {
         appends: Vec<Append>,
         ctx: &mut InputContext<'_>,
     ) {
-        if self.admission.is_open(self.resources.budget.in_flight)
+        let in_flight = self.resources.budget.in_flight;
+        let has_room = self.partitions.has_room(partition, &self.resources);
+        if has_room && self.admission.is_open_to(partition, in_flight)
             || self.resources.disk == DiskSpace::Full
             || !self.partitions.contains(partition)
         {
@@ -97,18 +99,20 @@ impl Shard {
             }
             let queued = QueuedAppends { partition, appends };
             self.resources.counters.queued += queued.count();
-            if let Err((queued, error)) = self.admission.enqueue(queued, ctx.now) {
+            if let Err((queued, error)) = self.admission.enqueue(queued, in_flight, ctx.now) {
                 shed(queued, &error, &mut self.resources.context(ctx.now, ctx.effects));
             }
         }
     }
 
-    /// Appends queued publishes in fair-share order while the admission window is open.
+    /// Appends queued publishes in fair-share order, while the window and their partitions allow.
     pub(super) fn drain_admission(&mut self, ctx: &mut InputContext<'_>) {
         let budget = &self.resources.budget;
         self.admission.observe(ctx.now, budget.submitted, budget.in_flight);
         while let Some(QueuedAppends { partition, appends }) =
-            self.admission.next(self.resources.budget.in_flight)
+            self.admission.next(self.resources.budget.in_flight, |id| {
+                self.partitions.has_room(id, &self.resources)
+            })
         {
             self.append(partition, appends, ctx);
         }

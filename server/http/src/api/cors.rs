@@ -20,22 +20,29 @@ const EXPOSED_HEADERS: &str = "retry-after, allow, accept-encoding, *";
 /// Seconds for which a browser may reuse a preflight response.
 const PREFLIGHT_MAX_AGE: &str = "600";
 
-/// Adds CORS headers for allowed origins, and rejects cross-origin requests from all others.
-pub(super) async fn apply<F: Future<Output = Response>>(
-    origins: &AllowedOrigins,
-    request: Request,
-    next: impl FnOnce(Request) -> F,
-) -> Response {
+/// Returns the origin of a request, if it is an allowed one.
+pub(super) fn allowed_origin(origins: &AllowedOrigins, request: &Request) -> Option<HeaderValue> {
     let is_allowed = |origin: &&HeaderValue| origin.to_str().is_ok_and(|one| origins.allows(one));
-    let allowed = request.headers().get(ORIGIN).filter(is_allowed).cloned();
+    request.headers().get(ORIGIN).filter(is_allowed).cloned()
+}
+
+/// Rejects a cross-origin request unless its origin is allowed, and answers a preflight.
+pub(super) fn intercept(origins: &AllowedOrigins, request: &Request) -> Option<Response> {
+    if let Err(problem) = same_origin::check(request, origins) {
+        return Some(problem.into_response());
+    }
     let is_preflight = request.method() == Method::OPTIONS
-        && request.headers().contains_key(ACCESS_CONTROL_REQUEST_METHOD);
-    let mut response = match same_origin::check(&request, origins) {
-        Err(problem) => problem.into_response(),
-        Ok(()) if is_preflight && allowed.is_some() => preflight(request.headers()),
-        Ok(()) => next(request).await,
-    };
-    let headers = response.headers_mut();
+        && request.headers().contains_key(ACCESS_CONTROL_REQUEST_METHOD)
+        && allowed_origin(origins, request).is_some();
+    is_preflight.then(|| preflight(request.headers()))
+}
+
+/// Adds the CORS headers to a response. `allowed` is the result of [`allowed_origin`].
+pub(super) fn add_headers(
+    origins: &AllowedOrigins,
+    allowed: Option<HeaderValue>,
+    headers: &mut HeaderMap,
+) {
     if !origins.is_empty() {
         headers.append(VARY, HeaderValue::from_static("origin"));
     }
@@ -47,7 +54,6 @@ pub(super) async fn apply<F: Future<Output = Response>>(
         headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
         headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(EXPOSED_HEADERS));
     }
-    response
 }
 
 fn preflight(request: &HeaderMap) -> Response {

@@ -9,10 +9,11 @@
 use std::sync::Arc;
 
 use axum::extract::{MatchedPath, Request, State};
-use axum::http::StatusCode;
+use axum::http::{HeaderValue, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use sprawl_server_service::origins::AllowedOrigins;
+use sprawl_server_service::{Service, ServiceError};
 use tokio::time::Instant;
 
 use super::{ApiState, audit, cors, quotas, registry, routes};
@@ -34,59 +35,34 @@ pub(super) async fn outer(
 ) -> Response {
     let route = request.extensions().get::<MatchedPath>().cloned();
     let route = route.as_ref().map(MatchedPath::as_str);
-    let next = |request| async {
-        match outer.includes_inner {
-            true => inner_steps(&outer.state, route, request, |request| next.run(request)).await,
-            false => next.run(request).await,
-        }
+    let is_registry = request.uri().path().starts_with(registry::PREFIX);
+    let steps = OuterSteps::begin(&outer.origins, &request);
+    let mut response = match cors::intercept(&outer.origins, &request) {
+        Some(response) => response,
+        None if outer.includes_inner => inner_steps(&outer.state, route, request, next).await,
+        None => next.run(request).await,
     };
-    outer_steps(&outer.state, &outer.origins, route, request, next).await
+    if is_registry {
+        response = Box::pin(registry::add_error_fields(response)).await;
+    }
+    steps.finish(&outer.state, &outer.origins, route, &mut response);
+    response
 }
 
 /// The inner layer of the router.
 pub(super) async fn inner(State(state): State<ApiState>, request: Request, next: Next) -> Response {
     let route = request.extensions().get::<MatchedPath>().cloned();
-    let route = route.as_ref().map(MatchedPath::as_str);
-    inner_steps(&state, route, request, |request| next.run(request)).await
+    inner_steps(&state, route.as_ref().map(MatchedPath::as_str), request, next).await
 }
 
-/// Applies CORS, and counts, times and logs each response. Never logs a body.
-pub(super) async fn outer_steps<F: Future<Output = Response>>(
-    state: &ApiState,
-    origins: &AllowedOrigins,
-    route: Option<&str>,
-    request: Request,
-    next: impl FnOnce(Request) -> F,
-) -> Response {
-    let began = Instant::now();
-    let method = request.method().clone();
-    let is_registry = request.uri().path().starts_with(registry::PREFIX);
-    let mut response = cors::apply(origins, request, next).await;
-    if is_registry {
-        response = Box::pin(registry::add_error_fields(response)).await;
-    }
-    let route = route.unwrap_or("none");
-    let status = response.status().as_u16();
-    let latency = began.elapsed();
-    state.http_metrics.record(route, status, latency);
-    tracing::debug!(
-        %method, route, status, micros = latency.as_micros() as u64,
-        "request completed"
-    );
-    response
-}
-
-/// Applies compression, the audit log and connection quotas, from the outside in.
-pub(super) async fn inner_steps<F: Future<Output = Response>>(
+async fn inner_steps(
     state: &ApiState,
     route: Option<&str>,
     request: Request,
-    next: impl FnOnce(Request) -> F,
+    next: Next,
 ) -> Response {
     let service = &state.service;
-    #[cfg(not(madsim))]
-    let coding = super::compress::accepted_coding(request.headers());
-    let pending = if service.audit().is_enabled()
+    let audited = if service.audit().is_enabled()
         && let Some(route) = route
         && let Some(action) = routes::audit_action(request.method(), route)
     {
@@ -94,24 +70,87 @@ pub(super) async fn inner_steps<F: Future<Output = Response>>(
     } else {
         None
     };
-    let joining = service.probes().check_joined().err().filter(|_| route.is_some());
-
+    let steps = InnerSteps::begin(service, route, &request);
     let mut response = match quotas::limit_connections(service, route, &request) {
         Some(rejection) => rejection,
-        None => next(request).await,
+        None => next.run(request).await,
     };
-
-    // A joining node may not know yet what exists, so the client must retry and not trust a 404.
-    if let Some(error) = joining
-        && response.status() == StatusCode::NOT_FOUND
-    {
-        response = Problem::from(error).into_response();
-    }
-    if let Some(pending) = pending {
+    steps.distrust_absence(&mut response);
+    if let Some(pending) = audited {
         response = Box::pin(pending.finish(response)).await;
     }
-    // Simulated clients never request compression.
+    steps.compress(response).await
+}
+
+/// The steps outside authentication: CORS headers, and the metrics and log line of a response.
+pub(super) struct OuterSteps {
+    began: Instant,
+    method: Method,
+    allowed_origin: Option<HeaderValue>,
+}
+
+impl OuterSteps {
+    pub(super) fn begin(origins: &AllowedOrigins, request: &Request) -> Self {
+        let allowed_origin = cors::allowed_origin(origins, request);
+        Self { began: Instant::now(), method: request.method().clone(), allowed_origin }
+    }
+
+    /// Adds the CORS headers, and counts, times and logs the response. Never logs a body.
+    pub(super) fn finish(
+        self,
+        state: &ApiState,
+        origins: &AllowedOrigins,
+        route: Option<&str>,
+        response: &mut Response,
+    ) {
+        cors::add_headers(origins, self.allowed_origin, response.headers_mut());
+        let route = route.unwrap_or("none");
+        let status = response.status().as_u16();
+        let latency = self.began.elapsed();
+        state.http_metrics.record(route, status, latency);
+        tracing::debug!(
+            method = %self.method, route, status, micros = latency.as_micros() as u64,
+            "request completed"
+        );
+    }
+}
+
+/// The steps that change the response of a handler.
+pub(super) struct InnerSteps {
     #[cfg(not(madsim))]
-    let response = super::compress::compress(response, coding).await;
-    response
+    coding: Option<super::compress::Coding>,
+    /// Set if the node had not joined its cluster when the request arrived.
+    joining: Option<ServiceError>,
+}
+
+impl InnerSteps {
+    pub(super) fn begin(service: &Service, route: Option<&str>, request: &Request) -> Self {
+        #[cfg(madsim)]
+        let _ = request;
+        Self {
+            #[cfg(not(madsim))]
+            coding: super::compress::accepted_coding(request.headers()),
+            joining: service.probes().check_joined().err().filter(|_| route.is_some()),
+        }
+    }
+
+    /// A joining node may not know yet what exists, so the client must retry and not trust a 404.
+    pub(super) fn distrust_absence(&self, response: &mut Response) {
+        if let Some(error) = &self.joining
+            && response.status() == StatusCode::NOT_FOUND
+        {
+            *response = Problem::from(error.clone()).into_response();
+        }
+    }
+
+    #[cfg(not(madsim))]
+    pub(super) fn compress(self, response: Response) -> impl Future<Output = Response> {
+        super::compress::compress(response, self.coding)
+    }
+
+    /// Simulated clients never request compression.
+    #[cfg(madsim)]
+    pub(super) fn compress(self, response: Response) -> impl Future<Output = Response> {
+        std::future::ready(response)
+    }
 }

@@ -1,22 +1,28 @@
 //! Serves publishes without the router, whose layers box a service and a future for each step.
 //!
 //! A request passes the same steps as in the router ([`super::pipeline`]), and reaches the same
-//! handler. Requests with a query, and all requests of a node that traces, take the router.
+//! handler. Only the audit log's step is missing, which records no publishes. Requests with a
+//! query, and all requests of a node that traces, take the router.
+//!
+//! The steps follow each other in one future, because a nested one is copied at each level.
 
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::http::Method;
 use axum::response::{IntoResponse as _, Response};
+use sprawl_server_service::Service;
 use sprawl_server_service::origins::AllowedOrigins;
 
 use super::auth::middleware::attach_caller;
+use super::codec::body;
 use super::codec::format::ResponseFormat;
 use super::codec::query::Query;
 use super::messages::batch::publish_batch;
-use super::messages::publish::publish;
-use super::routes::permissions::permitted;
-use super::{ApiState, caller, pipeline};
+use super::messages::publish::publish_body;
+use super::pipeline::{InnerSteps, OuterSteps};
+use super::routes::permissions::check_permission;
+use super::{ApiState, caller, cors, quotas};
 use crate::problem::Problem;
 
 const PUBLISH: &str = "/publish";
@@ -47,39 +53,55 @@ impl ShortPath {
     }
 
     /// Answers a request for which [`Self::route_of`] returned `route`.
-    pub(crate) async fn serve(self, route: &'static str, request: Request) -> Response {
-        let (state, origins) = &*self.0;
-        let next = |request| async {
-            check_and_handle(state, route, request).await.unwrap_or_else(Problem::into_response)
-        };
-        pipeline::outer_steps(state, origins, Some(route), request, next).await
+    pub(crate) fn serve(
+        self,
+        route: &'static str,
+        mut request: Request,
+    ) -> impl Future<Output = Response> {
+        let outer = OuterSteps::begin(&self.0.1, &request);
+        async move {
+            let (state, origins) = &*self.0;
+            let service = &state.service;
+            let mut response = if let Some(response) = cors::intercept(origins, &request) {
+                response
+            } else if let Err(problem) = check_access(service, route, &mut request).await {
+                problem.into_response()
+            } else {
+                let inner = InnerSteps::begin(service, Some(route), &request);
+                let caller = caller(request.extensions());
+                let result = match quotas::limit_connections(service, Some(route), &request) {
+                    Some(rejection) => Ok(rejection),
+                    None if route == PUBLISH => {
+                        let buffered = body::read(service, request).await;
+                        publish_body(service, &caller, buffered).await
+                    }
+                    None => {
+                        let format = ResponseFormat::negotiate(request.headers());
+                        let service = State(service.clone());
+                        let query = Ok(Query::default());
+                        Box::pin(publish_batch(service, caller, query, format, request)).await
+                    }
+                };
+                let mut response = result.unwrap_or_else(Problem::into_response);
+                inner.distrust_absence(&mut response);
+                inner.compress(response).await
+            };
+            outer.finish(state, origins, Some(route), &mut response);
+            response
+        }
     }
 }
 
-async fn check_and_handle(
-    state: &ApiState,
+async fn check_access(
+    service: &Service,
     route: &'static str,
-    mut request: Request,
-) -> Result<Response, Problem> {
-    let service = &state.service;
-    // The futures are boxed to keep them out of this one, which is copied for each request.
+    request: &mut Request,
+) -> Result<(), Problem> {
     if service.authentication().requires_authentication() {
-        Box::pin(attach_caller(service, route, &mut request)).await?;
+        attach_caller(service, route, request).await?;
     }
     if service.access().checks_permissions() {
-        request = Box::pin(permitted(service, route, request)).await?;
+        check_permission(service, route, request, None)?;
     }
-    let handle = |request: Request| async move {
-        let service = State(service.clone());
-        let caller = caller(request.extensions());
-        let query = Ok(Query::default());
-        let result = if route == PUBLISH {
-            publish(service, caller, query, request).await
-        } else {
-            let format = ResponseFormat::negotiate(request.headers());
-            Box::pin(publish_batch(service, caller, query, format, request)).await
-        };
-        result.unwrap_or_else(Problem::into_response)
-    };
-    Ok(pipeline::inner_steps(state, Some(route), request, handle).await)
+    Ok(())
 }

@@ -5,7 +5,7 @@
 //! chunks, and the time that a chunk has been waiting is tracked.
 
 use std::convert::Infallible;
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
@@ -75,8 +75,13 @@ impl StallTracker {
     /// Completes when a chunk has been waiting for `wait_max`.
     async fn stalled(&self, wait_max: Duration) {
         loop {
-            let since = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            let until = since.unwrap_or_else(Instant::now) + wait_max;
+            // Only this task sets the time, and then polls this future, so no waker is needed. A
+            // response that never waits thus costs no timer.
+            let since = poll_fn(|_| {
+                let since = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+                since.map_or(Poll::Pending, Poll::Ready)
+            });
+            let until = since.await + wait_max;
             if until <= Instant::now() {
                 return;
             }

@@ -8,7 +8,7 @@ use sprawl_core::error::Refused;
 use sprawl_core::ids::TopicName;
 use sprawl_core::tasks::connectors::connector_topic;
 use sprawl_server_service::authorization::Need;
-use sprawl_server_service::messages::publish::parse_topic;
+use sprawl_server_service::messages::prepare::parse_topic;
 use sprawl_server_service::{Caller, ServiceError};
 
 use super::creation::{plan_creation, plan_definition};

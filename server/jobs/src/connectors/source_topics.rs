@@ -10,7 +10,7 @@ use sprawl_core::limits::CHANGE_SETTINGS_BYTES_MAX;
 use sprawl_core::tasks::connectors::SourceTable;
 use sprawl_core::wire;
 use sprawl_server_service::ServiceError;
-use sprawl_server_service::messages::publish::parse_topic;
+use sprawl_server_service::messages::prepare::parse_topic;
 use tokio::time::timeout;
 
 use super::dead_letter::check_accepts_any_payload;

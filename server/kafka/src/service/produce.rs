@@ -12,8 +12,8 @@ use sprawl_core::error::Refused;
 use sprawl_core::ids::{KafkaProducer, NUMBER_MAX, PartitionId, TopicName};
 use sprawl_core::records::{Compression, RecordsSummary};
 use sprawl_core::time::WallTime;
+use sprawl_server_service::access::budget::BudgetShare;
 use sprawl_server_service::authorization::Need;
-use sprawl_server_service::messages::admission::Permit;
 use sprawl_server_service::quotas::Write;
 use sprawl_server_service::schemas::{Incoming, required_subject};
 use sprawl_server_service::topics::check_not_reserved;
@@ -25,7 +25,7 @@ use crate::codec::OpenedBatch;
 /// A partition to which the caller may produce.
 pub(crate) struct ProduceTarget {
     pub(crate) topic: TopicName,
-    partition: PartitionId,
+    pub(crate) partition: PartitionId,
     is_compacted: bool,
     /// The topic's `max.message.bytes`.
     pub(crate) bytes_max: Option<u32>,
@@ -189,11 +189,11 @@ impl Kafka {
     }
 
     /// Validates a batch and enqueues it before returning. The future yields the outcome, and holds
-    /// the permit until then.
+    /// its share of the budget until then.
     pub(crate) fn start_produce(
         &self,
         caller: &Caller,
-        permit: Permit,
+        share: BudgetShare,
         target: &ProduceTarget,
         records: NewRecords,
     ) -> Result<impl Future<Output = Result<Appended, ServiceError>> + use<>, ServiceError> {
@@ -240,7 +240,7 @@ impl Kafka {
             let result = response::appended(pending.await);
             spans.end_atomic(&result);
             kafka.service.quotas().settle_writes(charge, [result.as_ref().err()]);
-            drop(permit);
+            drop(share);
             result
         })
     }

@@ -50,7 +50,8 @@ impl Mqtt {
             return Ok(admissions);
         }
         let request = SessionRequest::AdmitRetained(self.settings().retained_bytes_max, writes);
-        let reply = retry(|| self.service.mqtt().call_session_task(&request)).await?;
+        // Boxed, so that the future of an ordinary publish stays small.
+        let reply = Box::pin(retry(|| self.service.mqtt().call_session_task(&request))).await?;
         let SessionReply::RetainedRoom(room) = reply else { return Err(unexpected_reply()) };
         let allowance_max = ALLOWANCE_BYTES_MAX.get();
         allowance.store((room.free / ALLOWANCE_DIVISOR).min(allowance_max), Ordering::Relaxed);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use sprawl_core::ids::TopicName;
 use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::mqtt::{MqttTopic, TopicFilter};
-use sprawl_server_service::messages::publish;
+use sprawl_server_service::messages::prepare;
 use sprawl_server_service::mqtt::TopicMapping;
 
 /// The first level of the topics that only the broker publishes.
@@ -85,7 +85,7 @@ impl MqttSettings {
     ///
     /// The reason, if the name is invalid or is that of a system topic.
     pub fn parse_topic(name: &str) -> Result<TopicName, String> {
-        publish::parse_topic(name).map_err(|error| error.to_string())
+        prepare::parse_topic(name).map_err(|error| error.to_string())
     }
 
     /// Returns the topic that stores the messages with an MQTT topic name.

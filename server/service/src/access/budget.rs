@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use sprawl_core::ids::Source;
+use sprawl_core::ids::{PartitionId, Source};
 use sprawl_core::small_limits::Limit;
 
 use crate::Service;
@@ -18,6 +18,11 @@ use crate::quotas::lock;
 const GRANT_BYTES_MIN: Limit<usize> = Limit::new(256 << 10, "read-grant-bytes", &[1_000, 4_000]);
 /// One read gets at most this fraction of its client's room, so that reads shrink gradually.
 const GRANT_DIVISOR: usize = 8;
+/// The budgets of all shards for Kafka batches, unless memory is short.
+const PRODUCE_BYTES: Limit<usize> =
+    Limit::new(64 << 20, "admission-window-bytes", &[4_000, 16_000]);
+/// The least budget of a shard for Kafka batches: half of the smallest admission queue.
+const PRODUCE_BYTES_MIN: usize = 16 << 20;
 
 /// A budget of bytes. Clones share their state.
 #[derive(Clone, Debug)]
@@ -58,6 +63,19 @@ impl Service {
     pub fn large_request_budget(&self) -> &ByteBudget {
         &self.0.large_request_budget
     }
+
+    /// Returns the budget of the unanswered Kafka batches in the shard of a partition.
+    pub fn produce_budget(&self, partition: PartitionId) -> &ByteBudget {
+        &self.0.produce_budgets[usize::from(self.node().shard_of(partition).0)]
+    }
+}
+
+/// Creates the budget of Kafka batches for each shard. It is at most half of the shard's admission
+/// queue, so that a connection waits for it before the queue rejects anything.
+pub(crate) fn produce_budgets(bodies_bytes_max: usize, shards: u16) -> Vec<ByteBudget> {
+    let total = PRODUCE_BYTES.get().min(bodies_bytes_max / 4);
+    let capacity = (total / usize::from(shards)).max(PRODUCE_BYTES_MIN.min(total));
+    (0..shards).map(|_| ByteBudget::new(capacity)).collect()
 }
 
 impl ByteBudget {

@@ -18,6 +18,9 @@ use crate::pools::Place;
 use crate::quotas::{ConnectionClaims, lock};
 use crate::{Caller, ClientCertificate, Protocol, Service, ServiceError};
 
+/// The least that a message counts towards a quota, for its decoded form and its result.
+pub const MESSAGE_BYTES_MIN: usize = 512;
+
 /// The byte budget that all clients share.
 #[derive(Debug)]
 pub(crate) struct ClientQuotas {
@@ -230,6 +233,15 @@ impl Reservation {
         true
     }
 
+    /// Makes the reservation of a request cover its `count` decoded messages, if they are so small
+    /// that they take more memory than the request.
+    pub fn cover_messages(&mut self, count: usize) -> Result<(), ServiceError> {
+        // An idle client always has room for a third of the budget.
+        let needed = (count * MESSAGE_BYTES_MIN).min(self.quota.quotas.capacity / 3);
+        let is_covered = needed <= self.bytes || self.grow(needed - self.bytes);
+        if is_covered { Ok(()) } else { Err(ServiceError::OverQuota) }
+    }
+
     /// Releases all reserved bytes. The reservation can grow again.
     pub fn clear(&mut self) {
         let bytes = std::mem::take(&mut self.bytes);
@@ -285,6 +297,17 @@ mod tests {
         drop(reserved);
         assert_eq!(quotas.reserved.load(Ordering::Relaxed), 0, "rejected bytes are released too");
         assert!(one.try_reserve(900).is_some());
+    }
+
+    #[test]
+    fn small_messages_count_with_their_decoded_size() {
+        let quotas = ClientQuotas::new(300 * MESSAGE_BYTES_MIN);
+        let client = quotas.register([127, 0, 0, 1].into());
+        let mut requests = [(); 3].map(|()| client.reserve(10).expect("within the quota"));
+        assert_eq!(requests[0].cover_messages(10_000), Ok(()), "an idle client is never refused");
+        assert_eq!(requests[1].cover_messages(60), Ok(()));
+        assert_eq!(requests[2].cover_messages(60), Err(ServiceError::OverQuota));
+        assert_eq!(quotas.reserved(), 160 * MESSAGE_BYTES_MIN + 10);
     }
 
     #[test]

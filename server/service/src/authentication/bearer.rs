@@ -72,7 +72,9 @@ impl Authentication<'_> {
         }
         let (method, result) = match (token::parse(text), &security.oidc) {
             (Some((id, secret)), _) => (Method::Token, self.verify_token(id, secret).await),
-            (None, Some(oidc)) => (Method::Oidc, oidc.verify(text).await.map_err(Into::into)),
+            (None, Some(oidc)) => {
+                (Method::Oidc, Box::pin(oidc.verify(text)).await.map_err(Into::into))
+            }
             (None, None) => (Method::Token, Err(rejected(UNKNOWN))),
         };
         if matches!(result, Err(ServiceError::Unauthenticated(_)))

@@ -130,8 +130,9 @@ impl<'a> Authentication<'a> {
         let (method, result) = match presented {
             Presented::Bearer(token) => self.verify_bearer(&caller, token).await,
             Presented::Password(user, password) => {
-                let result = self.verify_password(&caller, user, password, Freshness::Cached).await;
-                (Method::Password, result)
+                // Boxed, because it would enlarge the future of every request.
+                let verified = self.verify_password(&caller, user, password, Freshness::Cached);
+                (Method::Password, Box::pin(verified).await)
             }
             Presented::Certificate(certificate) => {
                 (Method::Certificate, self.certificate_identity(certificate))

@@ -379,8 +379,8 @@ pub fn check_feature_level(view: &View) -> Option<HealthFinding> {
 fn check_load(shards: &[ShardStatus]) -> Option<HealthFinding> {
     let waiting: u64 = shards.iter().map(|shard| shard.admission.waiting_bytes).sum();
     let detail = format!(
-        "overloaded: publishes of {waiting} bytes wait for the disk, and clients that send more \
-         than their share get 429; send less, or give the node a faster disk"
+        "overloaded: publishes of {waiting} bytes wait for the disk or for followers, and clients \
+         that send more than their share get 429; send less, or give the nodes faster disks"
     );
     let is_overloaded = shards.iter().any(|shard| shard.admission.level >= LoadLevel::High);
     is_overloaded.then(|| warning(HealthCode::Overloaded, "load", detail))

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::TryFutureExt as _;
 use sprawl_core::broker::PUBLISH_ANSWER_MAX;
 use sprawl_core::broker::log::PublishRequest;
 use sprawl_core::broker::request::{LocalRequest, Request, Response};
@@ -46,6 +47,12 @@ impl Service {
     pub async fn request(&self, request: Request, wait: Duration) -> Response {
         let response = timeout(wait + RESPONSE_TIMEOUT, self.0.node.request(request)).await;
         response.unwrap_or(Response::Unknown)
+    }
+
+    /// Like [`Self::request`] without a wait, but enqueues the request at once.
+    pub(crate) fn submit(&self, request: Request) -> impl Future<Output = Response> + use<> {
+        let response = timeout(RESPONSE_TIMEOUT, self.0.node.submit(request));
+        response.unwrap_or_else(|_| Response::Unknown)
     }
 
     /// Enqueues a request to partitions that this node leads, which may block for `wait`.

@@ -1,4 +1,4 @@
-//! Atomic appends to one partition. Like a publish, an append is admitted before it is decoded.
+//! Atomic appends to one partition.
 //!
 //! The client names the partition, and the batch travels to its leader as one command. Validation,
 //! schemas and quotas therefore accept or reject the whole batch before any of it is submitted.
@@ -15,8 +15,7 @@ use sprawl_core::ids::{KafkaProducer, NUMBER_MAX, Offset, TopicName};
 use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
 
 use super::Messages;
-use super::admission::Permit;
-use super::publish::{check_metadata, check_ttl, parse_topic};
+use super::prepare::{check_metadata, check_ttl, parse_topic};
 use crate::authorization::Need;
 use crate::quotas::Write;
 use crate::schemas::Incoming;
@@ -41,14 +40,10 @@ pub struct NewBatch {
 impl Messages<'_> {
     /// Validates a batch and stores it as a whole. An error means that none of it was stored,
     /// unless [`ServiceError::may_be_stored`] is true.
-    pub async fn append(
-        self,
-        caller: &Caller,
-        _permit: &Permit,
-        batch: NewBatch,
-    ) -> Result<Appended, ServiceError> {
+    pub async fn append(self, caller: &Caller, batch: NewBatch) -> Result<Appended, ServiceError> {
         let NewBatch { topic, partition, mut messages, mut options, writer, expected_offset } =
             batch;
+        self.service.memory().check_for_publish()?;
         let topic = parse_topic(topic.as_str())?;
         self.service.access().authorize(caller, Need::Topics(Action::Publish, topic.as_str()))?;
         for (at, message) in messages.iter_mut().enumerate() {
@@ -90,10 +85,30 @@ impl Messages<'_> {
             std::iter::once_with(|| Write::atomic(&topic, &batch.messages)),
         )?;
         let spans = self.service.trace_append(caller, &topic, partition, &mut batch.messages);
-        let result = self.submit_append(topic, partition, batch).await;
+        let options = batch.options.clone();
+        let result = self.submit_append(topic.clone(), partition, batch).await;
         spans.end_atomic(&result);
         self.service.quotas().settle_writes(charge, [result.as_ref().err()]);
-        result
+        result.map_err(|error| self.name_undeliverable(&error, &topic, &options).unwrap_or(error))
+    }
+
+    /// Says which message of a batch would have expired before it was due, if that is the error.
+    fn name_undeliverable(
+        self,
+        error: &ServiceError,
+        topic: &TopicName,
+        options: &[AppendOptions],
+    ) -> Option<ServiceError> {
+        if *error != ServiceError::Refused(Refused::ExpiresBeforeDue) {
+            return None;
+        }
+        let view = self.service.view();
+        let config = &view.topics.get(topic)?.config;
+        options.iter().enumerate().find_map(|(at, options)| {
+            let lifetime = options.lifetime_before_due(config)?.as_secs_f64();
+            let reason = format!("{error}; it would be removed after {lifetime} s");
+            Some(ServiceError::invalid(&format!("messages[{at}]"), reason))
+        })
     }
 
     /// Submits a batch to the leader of a partition.

@@ -55,10 +55,14 @@ pub(super) struct NodeBatch {
 /// The batches of messages that the node may be storing. Dropping it without
 /// [`Unresolved::resolve`], as when the client disconnects, gives up their lanes.
 #[derive(Default)]
-pub(super) struct Unresolved(Vec<Arc<NodeBatch>>);
+pub(super) struct Unresolved {
+    /// The batch that was added last. Most requests have no other, and so allocate nothing.
+    last: Option<Arc<NodeBatch>>,
+    earlier: Vec<Arc<NodeBatch>>,
+}
 
 impl ClientLane {
-    /// Parses `NAME/LANE/NUMBER`. Lanes are private to a principal, so that nobody can finish the
+    /// Parses `NAME/LANE/NUMBER`. Each principal has its own lanes, and so cannot finish the
     /// batches of another.
     pub fn parse(text: &str, caller: &Caller) -> Result<Self, ServiceError> {
         let (writer, lane, number) = split_lane(text).ok_or_else(|| {
@@ -139,16 +143,18 @@ impl Drop for NodeBatch {
 
 impl Unresolved {
     pub(super) fn push(&mut self, batch: Option<Arc<NodeBatch>>) {
-        let is_new = |it: &Arc<NodeBatch>| self.0.last().is_none_or(|last| !Arc::ptr_eq(last, it));
+        let is_new =
+            |it: &Arc<NodeBatch>| self.last.as_ref().is_none_or(|last| !Arc::ptr_eq(last, it));
         if let Some(batch) = batch.filter(is_new) {
-            self.0.push(batch);
+            self.earlier.extend(self.last.replace(batch));
         }
     }
 
     /// Records the outcomes of the messages, by the errors among them.
     pub(super) fn resolve<'a>(mut self, mut errors: impl Iterator<Item = &'a ServiceError>) {
         if !errors.any(ServiceError::may_be_stored) {
-            self.0.clear();
+            self.last = None;
+            self.earlier.clear();
         }
     }
 }
@@ -156,7 +162,9 @@ impl Unresolved {
 impl Drop for Unresolved {
     fn drop(&mut self) {
         // The last holder of a batch sees this through the ordering of its reference count.
-        self.0.iter().for_each(|batch| batch.is_in_doubt.store(true, Ordering::Relaxed));
+        for batch in self.earlier.iter().chain(&self.last) {
+            batch.is_in_doubt.store(true, Ordering::Relaxed);
+        }
     }
 }
 

@@ -1,6 +1,5 @@
 //! Publishing, reading and settling messages, and the subscriptions that deliver them.
 
-pub mod admission;
 pub mod append;
 pub mod consumer;
 pub mod delivery_settings;
@@ -9,6 +8,7 @@ pub mod lanes;
 mod local_use;
 pub mod origin;
 mod prefetch;
+pub mod prepare;
 pub mod publish;
 pub mod redrive;
 mod redrive_chosen;
@@ -20,7 +20,6 @@ pub mod start_position;
 pub mod subscriptions;
 pub(crate) mod tombstones;
 
-use self::admission::AdmissionGate;
 use self::lanes::NodeLanes;
 use crate::Service;
 
@@ -28,26 +27,12 @@ use crate::Service;
 #[derive(Clone, Copy, Debug)]
 pub struct Messages<'a> {
     service: &'a Service,
-    state: &'a MessagesState,
-}
-
-/// The state of publishing.
-#[derive(Debug)]
-pub(crate) struct MessagesState {
-    gate: AdmissionGate,
-    lanes: NodeLanes,
-}
-
-impl MessagesState {
-    /// Creates the state, with an admission window of at most `window_bytes_max`.
-    pub(crate) fn new(window_bytes_max: usize) -> Self {
-        Self { gate: AdmissionGate::new(window_bytes_max), lanes: NodeLanes::default() }
-    }
+    lanes: &'a NodeLanes,
 }
 
 impl<'a> Messages<'a> {
-    pub(crate) fn new(service: &'a Service, state: &'a MessagesState) -> Self {
-        Self { service, state }
+    pub(crate) fn new(service: &'a Service, lanes: &'a NodeLanes) -> Self {
+        Self { service, lanes }
     }
 }
 

@@ -118,8 +118,7 @@ impl<'a> Tombstones<'a> {
             }
         }
         for (topic, stored) in topics {
-            // Boxed, so that the future of an ordinary publish stays small.
-            let copying = Box::pin(timeout(COPY_TIMEOUT, self.copy_in_topic(&topic, &stored)));
+            let copying = timeout(COPY_TIMEOUT, self.copy_in_topic(&topic, &stored));
             let reason = match copying.await {
                 Ok(Ok(())) => continue,
                 Ok(Err(error)) => error.to_string(),

@@ -35,7 +35,7 @@ pub(crate) use budget::TopicScope;
 use budget::{Budget, Limit};
 pub(crate) use connections::ConnectionClaims;
 pub use consume::FETCH_RATE_SECONDS;
-pub use publish::Write;
+pub use publish::{Write, WriteCharge};
 
 /// The wait that is reported for a limit that only a deletion lifts. Front ends round it up to a
 /// minute.

@@ -12,7 +12,6 @@ use super::Quotas;
 use super::budget::{Budget, Limit};
 use super::creation::TopicCounts;
 use super::ledger::{Cost, PUBLISH};
-use crate::response::{self, StoredAt};
 use crate::{Caller, ServiceError};
 
 /// The limits that can reject a write.
@@ -61,7 +60,7 @@ impl Quotas<'_> {
         caller: &Caller,
         writes: impl Iterator<Item = Write>,
     ) -> Result<WriteCharge, ServiceError> {
-        let charge = self.charge_each_topic(caller, writes);
+        let charge = self.charge_each_topic(caller, writes.size_hint().0, writes);
         let Some(error) = charge.longest_rejection() else { return Ok(charge) };
         self.settle_writes(charge, std::iter::repeat(Some(&error)));
         Err(error)
@@ -97,36 +96,19 @@ impl Quotas<'_> {
         }
     }
 
-    /// Submits the messages that the quotas admit, and returns a result for every message. Fails as
-    /// a whole if the quotas admit none.
-    pub(crate) async fn submit_within_quota(
+    /// Charges those of at most `count` publishes whose topics the quotas admit. Fails as a whole
+    /// if they admit none.
+    pub(crate) fn charge_publishes(
         self,
         caller: &Caller,
-        mut items: Vec<PublishRequest>,
-    ) -> Result<Vec<Result<StoredAt, ServiceError>>, ServiceError> {
-        let charge = self.charge_each_topic(caller, items.iter().map(Write::publish));
-        let mut rejections = Vec::new();
-        if let Some(error) = charge.longest_rejection() {
-            if charge.writes.is_empty() {
-                return Err(error);
-            }
-            rejections.extend(items.iter().map(|item| charge.rejected.get(&item.topic).cloned()));
-            items.retain(|item| !charge.rejected.contains_key(&item.topic));
+        count: usize,
+        writes: impl Iterator<Item = Write>,
+    ) -> Result<WriteCharge, ServiceError> {
+        let charge = self.charge_each_topic(caller, count, writes);
+        match charge.longest_rejection() {
+            Some(error) if charge.writes.is_empty() => Err(error),
+            Some(_) | None => Ok(charge),
         }
-        let spans = self.service.trace_publishes(caller, &mut items);
-        let tombstones = self.service.tombstones().tombstones_among(&items);
-        let responses = self.service.submit_batch(items).await;
-        let mut results: Vec<_> = responses.into_iter().map(response::published).collect();
-        self.service.tombstones().copy_tombstones(tombstones, &mut results).await;
-        spans.end(&results);
-        self.settle_writes(charge, results.iter().map(|result| result.as_ref().err()));
-        if rejections.is_empty() {
-            return Ok(results);
-        }
-        let mut results = results.into_iter();
-        let merged =
-            rejections.into_iter().filter_map(|one| one.map(Err).or_else(|| results.next()));
-        Ok(merged.collect())
     }
 
     /// Returns the topics that the writes would create, if those exceed the caller's fair share.
@@ -148,10 +130,11 @@ impl Quotas<'_> {
     fn charge_each_topic(
         self,
         caller: &Caller,
+        count: usize,
         writes: impl Iterator<Item = Write>,
     ) -> WriteCharge {
         let budgets = self.budgets(caller, &WRITE_LIMITS);
-        let is_scarce = self.service.pools().are_topics_scarce(caller, writes.size_hint().0);
+        let is_scarce = self.service.pools().are_topics_scarce(caller, count);
         if budgets.is_empty() && !is_scarce {
             return WriteCharge::default();
         }
@@ -202,6 +185,11 @@ impl Quotas<'_> {
 }
 
 impl WriteCharge {
+    /// The reason why the writes to a topic were not admitted, if they were not.
+    pub(crate) fn rejection_of(&self, topic: &TopicName) -> Option<&ServiceError> {
+        self.rejected.get(topic)
+    }
+
     fn longest_rejection(&self) -> Option<ServiceError> {
         self.rejected.values().max_by_key(|error| error.retry_after()).cloned()
     }

@@ -1,9 +1,10 @@
 //! The topic setting `schema`: the subject under which a topic's messages must be valid.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use sprawl_core::cluster::metadata::{SettingKey, SettingScope, SettingUpdate, SettingValue, View};
-use sprawl_core::ids::TopicName;
+use sprawl_core::ids::{SettingName, TopicName};
 
 use super::store::Registry;
 use super::subject::SubjectName;
@@ -53,6 +54,7 @@ pub(crate) fn missing_subject_warning(view: &View, topic: &TopicName) -> Option<
 }
 
 fn key(topic: &TopicName) -> SettingKey {
-    let name = SETTING.parse().expect("the setting's name is valid");
-    SettingKey { scope: SettingScope::Topic(topic.clone()), name }
+    static NAME: LazyLock<SettingName> =
+        LazyLock::new(|| SETTING.parse().expect("the setting's name is valid"));
+    SettingKey { scope: SettingScope::Topic(topic.clone()), name: NAME.clone() }
 }

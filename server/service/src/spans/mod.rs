@@ -12,6 +12,7 @@ use opentelemetry_sdk::trace::SdkTracer;
 use sprawl_core::broker::log::Message;
 use sprawl_core::ids::{MessageId, Offset, TopicName};
 
+pub(crate) use self::publish::PublishSpans;
 use crate::telemetry::context::TraceHeaders;
 
 /// The maximum number of publish or delivery spans for one batch.

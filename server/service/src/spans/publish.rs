@@ -12,7 +12,8 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{DiskId, Offset, PartitionId, TopicName};
 
 use super::{BATCH_SPANS_MAX, BatchSpans, Operation, header_pairs, messaging_span, own_context};
-use crate::messages::publish::{HEADERS_BYTES_MAX, HEADERS_MAX, StoredAt};
+use crate::messages::prepare::{HEADERS_BYTES_MAX, HEADERS_MAX};
+use crate::response::StoredAt;
 use crate::telemetry::context::{TRACESTATE, TraceHeaders, headers_of};
 use crate::telemetry::tracer;
 use crate::{Caller, ErrorKind, Service, ServiceError};

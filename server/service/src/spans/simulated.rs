@@ -5,7 +5,7 @@ use sprawl_core::broker::log::{Message, PublishRequest, Record};
 use sprawl_core::broker::request::Delivered;
 use sprawl_core::ids::{PartitionId, SubscriptionId, TopicName};
 
-use crate::messages::publish::StoredAt;
+use crate::response::StoredAt;
 use crate::{Caller, Service, ServiceError};
 
 /// The spans of a write: none.

@@ -11,5 +11,8 @@ pub use sprawl_server_formats::metrics as snapshot;
 
 /// Adds to a counter.
 pub fn count(counter: &AtomicU64, amount: usize) {
-    counter.fetch_add(amount as u64, Ordering::Relaxed);
+    // Adding zero would still take the counter's cache line from the other cores.
+    if amount > 0 {
+        counter.fetch_add(amount as u64, Ordering::Relaxed);
+    }
 }

@@ -2,13 +2,14 @@
 
 pub(super) const APPEND_PATH: &str = "/topics/{topic}/partitions/{partition}/append";
 
-pub(super) const APPEND: [(&str, u16, &str); 23] = [
+pub(super) const APPEND: [(&str, u16, &str); 24] = [
     (r#"{}"#, 400, "missing field `messages`"),
     (r#"{"messages":[]}"#, 422, "at least one message"),
     (r#"{"messages":7}"#, 400, "messages"),
     (r#"{"messages":[{},[]]}"#, 400, "messages[1]: "),
     (r#"{"messages":[{"expiry":1}]}"#, 400, "field 'expiry'"),
     (r#"{"messages":[{"ttl":"soon"}]}"#, 400, "ttl: "),
+    (r#"{"messages":[{},{"ttl":1,"delay":2}]}"#, 422, "messages[1]: the delay exceeds"),
     (r#"{"messages":[{"priority":10}]}"#, 422, "between 0 and 9"),
     (r#"{"messages":[{"deliver_at":"now"}]}"#, 422, "deliver_at: "),
     (r#"{"messages":[{"id":""}]}"#, 422, "id: a message id"),

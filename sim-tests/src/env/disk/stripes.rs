@@ -9,7 +9,7 @@ use sprawl_io::storage::Batch;
 
 use super::{DiskState, DurableState};
 
-/// What a disk knows about its stripes.
+/// The state of the stripes of one disk.
 #[derive(Clone, Default)]
 pub(super) struct StripeState {
     /// The unsynced batches of the stripes after the first.

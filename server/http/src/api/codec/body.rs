@@ -7,9 +7,11 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::header::{CONTENT_LENGTH, EXPECT};
 use bytes::{Bytes, BytesMut};
+use futures_util::TryFutureExt as _;
 use http_body_util::BodyExt as _;
 use sprawl_core::records::Compression;
 use sprawl_server_service::access::quota::{ClientQuota, Reservation};
+use sprawl_server_service::settings::Limits;
 use sprawl_server_service::{Service, ServiceError};
 
 use super::content_encoding;
@@ -27,7 +29,14 @@ const COPIED_BYTES_MAX: usize = 2 << 10;
 /// A request body, charged to its client's quota until it is dropped.
 pub(crate) struct BufferedBody {
     pub(crate) bytes: Bytes,
-    _reservation: Reservation,
+    pub(crate) reservation: Reservation,
+}
+
+/// The facts that the head of a request gives about its body.
+struct Announced {
+    content_length: Option<usize>,
+    expects_continue: bool,
+    compression: Result<Compression, Problem>,
 }
 
 /// Reads a complete request body, and decompresses it.
@@ -36,24 +45,34 @@ pub(crate) struct BufferedBody {
 ///
 /// 413 if it is too large, 415 if its coding is unknown, 408 on timeout, 429 if the client is over
 /// its quota, and 400 if the body is incomplete or does not decompress.
-pub(crate) async fn read(service: &Service, request: Request) -> Result<BufferedBody, Problem> {
-    let wait = service.limits().body_wait_max;
-    let seconds = wait.as_secs();
-    tokio::time::timeout(wait, buffer_body(service, request)).await.unwrap_or_else(|_| {
+pub(crate) fn read(
+    service: &Service,
+    request: Request,
+) -> impl Future<Output = Result<BufferedBody, Problem>> + use<> {
+    let Limits { body_wait_max, body_bytes_max, .. } = *service.limits();
+    // The future takes only what it needs from the large head of the request.
+    let headers = request.headers();
+    let content_length = headers.get(CONTENT_LENGTH);
+    let announced = Announced {
+        content_length: content_length.and_then(|length| length.to_str().ok()?.parse().ok()),
+        expects_continue: headers.contains_key(EXPECT),
+        compression: content_encoding::of(headers),
+    };
+    let quota = connection(request.extensions()).quota.clone();
+    let buffering = buffer_body(request.into_body(), announced, quota, body_bytes_max);
+    tokio::time::timeout(body_wait_max, buffering).unwrap_or_else(move |_| {
+        let seconds = body_wait_max.as_secs();
         let detail = format!("the request body did not arrive within {seconds} s");
         Err(Problem::new(Kind::TooSlow, detail))
     })
 }
 
-async fn buffer_body(service: &Service, request: Request) -> Result<BufferedBody, Problem> {
-    let limit = service.limits().body_bytes_max;
-    let quota = connection(request.extensions()).quota.clone();
-    let expects_continue = request.headers().contains_key(EXPECT);
-    let content_length = request.headers().get(CONTENT_LENGTH);
-    let content_length =
-        content_length.and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
-    let compression = content_encoding::of(request.headers());
-    let mut body = request.into_body();
+async fn buffer_body(
+    mut body: Body,
+    Announced { content_length, expects_continue, compression }: Announced,
+    quota: Arc<ClientQuota>,
+    limit: usize,
+) -> Result<BufferedBody, Problem> {
     let accepted = if content_length.is_some_and(|length| length > limit) {
         Err(too_large(limit, ""))
     } else {
@@ -97,7 +116,7 @@ async fn buffer_body(service: &Service, request: Request) -> Result<BufferedBody
     }
     let bytes = if all.is_empty() { first } else { all.freeze() };
     if compression == Compression::None {
-        return Ok(BufferedBody { bytes, _reservation: reservation });
+        return Ok(BufferedBody { bytes, reservation });
     }
 
     // This does not wait, so each worker thread has at most one body that no quota counts.
@@ -114,7 +133,7 @@ async fn buffer_body(service: &Service, request: Request) -> Result<BufferedBody
 /// 429 if the client is over its quota.
 pub(crate) fn charge_body(quota: &Arc<ClientQuota>, bytes: Bytes) -> Result<BufferedBody, Problem> {
     let reservation = quota.reserve(bytes.len())?;
-    Ok(BufferedBody { bytes, _reservation: reservation })
+    Ok(BufferedBody { bytes, reservation })
 }
 
 fn too_large(limit: usize, when: &str) -> Problem {

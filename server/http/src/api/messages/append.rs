@@ -12,7 +12,7 @@ use sprawl_core::ids::TopicName;
 use sprawl_core::time::WallTime;
 use sprawl_server_formats::duration::{self, Span};
 use sprawl_server_service::messages::append::NewBatch;
-use sprawl_server_service::messages::publish::{parse_delay, parse_priority};
+use sprawl_server_service::messages::prepare::{parse_delay, parse_priority};
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
@@ -85,7 +85,8 @@ struct AppendMessage<'a> {
     /// Delay before the message is delivered to subscriptions.
     #[schema(value_type = Option<schema::Span>, inline)]
     delay: Option<Span>,
-    /// RFC 3339 time from which the message is delivered to subscriptions, instead of `delay`.
+    /// RFC 3339 time from which the message is delivered to subscriptions, instead of `delay`. A
+    /// date alone means midnight UTC.
     deliver_at: Option<String>,
     /// Delivery priority for subscriptions, from 0 to 9. Defaults to 4.
     #[serde(default, deserialize_with = "integer::optional")]
@@ -169,13 +170,12 @@ pub(crate) async fn append(
 ) -> Result<Response, Problem> {
     let PartitionPath { topic, partition } = path.map_err(not_stored)?;
     query.map_err(not_stored)?;
-    let buffered = body::read(&service, request).await.map_err(not_stored)?;
-    let permit = service.messages().admit(&caller, buffered.bytes.len()).await;
-    let permit = permit.map_err(Problem::from).map_err(not_stored)?;
+    let mut buffered = body::read(&service, request).await.map_err(not_stored)?;
     let batch =
         parse_batch(&service, topic.clone(), partition, &buffered.bytes).map_err(not_stored)?;
     let count = batch.messages.len();
-    let appended = service.messages().append(&caller, &permit, batch).await.map_err(|error| {
+    buffered.reservation.cover_messages(count).map_err(Problem::from).map_err(not_stored)?;
+    let appended = service.messages().append(&caller, batch).await.map_err(|error| {
         let stored = if error.may_be_stored() { Stored::Unknown } else { Stored::No };
         Problem::from(error).of_publish(None, stored)
     })?;

@@ -5,24 +5,19 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use sprawl_core::broker::routing::BATCH_ITEMS_MAX;
-use sprawl_server_service::messages::admission::Permit;
+use sprawl_server_service::access::quota::Reservation;
 use sprawl_server_service::messages::lanes::ClientLane;
 use sprawl_server_service::{Caller, Service};
 
-use super::publish::{Published, header_value, outcome};
+use super::prepared_batch::{Outcome, PreparedBatch};
+use super::publish::{Published, RESULT_BYTES, header_value, not_stored};
 use super::submission::Publish;
 use super::{binary_publish, submission};
 use crate::api::codec::body::BufferedBody;
 use crate::api::codec::format::{NDJSON, ResponseFormat, has_binary_body, prefers_lines};
 use crate::api::codec::query::Query;
 use crate::api::codec::{body, decode};
-use crate::problem::{Kind, Problem, Stored};
-
-/// Approximate size of one result, for preallocating the response.
-const RESULT_BYTES: usize = 192;
-
-/// The result of publishing one message.
-type Outcome = Result<Published, Problem>;
+use crate::problem::Problem;
 
 /// Publishes a batch of messages.
 ///
@@ -32,10 +27,11 @@ type Outcome = Result<Published, Problem>;
     post, path = "/publish/batch", tag = "messages",
     params(
         ("Sprawl-Writer" = Option<String>, Header,
-            description = "`NAME/LANE/NUMBER`, as the SDKs send it. Ids of the form `NAME-SUFFIX` \
-                 are then remembered until the lane sends a higher number, for up to two minutes, \
-                 however busy the partition is. Repeat the header in every retry; a lower number \
-                 gets 409"),
+            description = "`NAME/LANE/NUMBER`, as the SDKs send it. A lane is a series of numbered \
+                 batches, of which the writer has one in flight. A partition remembers the ids of \
+                 the form `NAME-SUFFIX` until the lane sends it a higher number, for up to two \
+                 minutes, however busy it is. Repeat the header in every retry. Such an id \
+                 gets 409 if its partition has seen a higher number"),
     ),
     request_body(content = Vec<Publish>, description =
         "Up to 10,000 messages, as a JSON array or as consecutive JSON objects (NDJSON or \
@@ -58,24 +54,16 @@ pub(crate) async fn publish_batch(
     format: ResponseFormat,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    let reject_batch = |problem: Problem| problem.of_publish(None, Stored::No);
-    query.and_then(|query| query.finish("")).map_err(reject_batch)?;
-    let lane = header_value(request.headers(), "sprawl-writer").map_err(reject_batch)?;
+    query.and_then(|query| query.finish("")).map_err(not_stored)?;
+    let lane = header_value(request.headers(), "sprawl-writer").map_err(not_stored)?;
     let lane = lane.map(|text| ClientLane::parse(&text, &caller)).transpose();
-    let lane = lane.map_err(Problem::from).map_err(reject_batch)?;
-    let is_binary = has_binary_body(request.headers());
+    let lane = lane.map_err(Problem::from).map_err(not_stored)?;
+    let prepare_all =
+        if has_binary_body(request.headers()) { binary_publish::prepare_all } else { prepare_all };
     let wants_lines = prefers_lines(request.headers());
-    let buffered = body::read(&service, request).await.map_err(reject_batch)?;
-    let permit = service.messages().admit(&caller, buffered.bytes.len()).await;
-    let permit = permit.map_err(Problem::from).map_err(reject_batch)?;
-    let outcomes = if is_binary {
-        binary_publish::publish_all(&service, &caller, &permit, lane.as_ref(), &buffered.bytes)
-            .await
-    } else {
-        let parts = decode_all(&buffered.bytes).map_err(reject_batch)?;
-        publish_all(&service, &caller, &permit, lane.as_ref(), &buffered, parts).await
-    };
-    let outcomes = outcomes.map_err(reject_batch)?;
+    let mut buffered = body::read(&service, request).await.map_err(not_stored)?;
+    let batch = prepare_all(&service, &caller, lane, &mut buffered).map_err(not_stored)?;
+    let outcomes = batch.publish(&service, &caller).await.map_err(not_stored)?;
     Ok(match format {
         ResponseFormat::Json if wants_lines => lines_response(&outcomes),
         ResponseFormat::Json => batch_response(&outcomes),
@@ -87,51 +75,40 @@ pub(crate) async fn publish_batch(
 type Decoded<'a> = (&'a [u8], Result<Publish<'a>, Problem>);
 
 /// Decodes the messages of a batch. One valid object per line, the usual layout, takes one pass.
-fn decode_all(body: &[u8]) -> Result<Vec<Decoded<'_>>, Problem> {
-    let decode_line = |line| Some((line, Ok(submission::decode_message(line).ok()?)));
-    let lines = decode::object_lines(body, BATCH_ITEMS_MAX);
-    if let Some(all) = lines.and_then(|lines| lines.into_iter().map(decode_line).collect()) {
-        return Ok(all);
-    }
-    let parts = decode::split_batch(body, BATCH_ITEMS_MAX)?.into_iter();
-    Ok(parts.map(|json| (json, submission::decode_message(json))).collect())
-}
-
-/// Publishes the valid messages of a batch. A message that fails to parse gets the parse error as
-/// its outcome.
-async fn publish_all(
-    service: &Service,
-    caller: &Caller,
-    permit: &Permit,
-    lane: Option<&ClientLane>,
-    buffered: &BufferedBody,
-    parts: Vec<Decoded<'_>>,
-) -> Result<Vec<Outcome>, Problem> {
-    let mut outcomes: Vec<Option<Outcome>> = Vec::with_capacity(parts.len());
-    let mut submitted: Vec<usize> = Vec::with_capacity(parts.len());
-    let mut items = Vec::with_capacity(parts.len());
-    for (at, (json, decoded)) in parts.into_iter().enumerate() {
-        match decoded.and_then(|one| submission::prepare(service, caller, &buffered.bytes, one)) {
-            Ok(item) => {
-                submitted.push(at);
-                items.push(item.in_lane(lane));
-                outcomes.push(None);
-            }
-            Err(problem) => {
-                let id = submission::rejected_id(json, service);
-                let problem = match problem.kind() {
-                    Kind::Malformed => problem.about(&format!("message {}", at + 1)),
-                    _ => problem,
-                };
-                outcomes.push(Some(Err(problem.of_publish(id, Stored::No))));
-            }
+fn decode_all<'a>(
+    body: &'a [u8],
+    reservation: &mut Reservation,
+) -> Result<Vec<Decoded<'a>>, Problem> {
+    if let Some(lines) = decode::object_lines(body, BATCH_ITEMS_MAX) {
+        reservation.cover_messages(lines.len())?;
+        let decode_line = |&line| Some((line, Ok(submission::decode_message(line).ok()?)));
+        let mut all = Vec::with_capacity(lines.len());
+        all.extend(lines.iter().map_while(decode_line));
+        if all.len() == lines.len() {
+            return Ok(all);
         }
     }
-    let responses = service.messages().publish_batch(caller, permit, items).await?;
-    for (at, response) in submitted.into_iter().zip(responses) {
-        outcomes[at] = Some(outcome(response));
+    let parts = decode::split_batch(body, BATCH_ITEMS_MAX)?;
+    reservation.cover_messages(parts.len())?;
+    Ok(parts.into_iter().map(|json| (json, submission::decode_message(json))).collect())
+}
+
+/// Validates the messages of a JSON batch. One that fails to parse is rejected alone.
+fn prepare_all(
+    service: &Service,
+    caller: &Caller,
+    lane: Option<ClientLane>,
+    BufferedBody { bytes: body, reservation }: &mut BufferedBody,
+) -> Result<PreparedBatch, Problem> {
+    let parts = decode_all(body, reservation)?;
+    let mut preparer = service.messages().preparer(caller);
+    let mut batch = PreparedBatch::with_capacity(parts.len(), lane);
+    for (json, decoded) in parts {
+        let message =
+            decoded.and_then(|one| submission::prepare(service, &mut preparer, body, one));
+        batch.push(message, || submission::rejected_id(json, service));
     }
-    Ok(outcomes.into_iter().map(|one| one.expect("every message has an outcome")).collect())
+    Ok(batch)
 }
 
 /// Serializes all outcomes into one JSON array, without building an intermediate value.

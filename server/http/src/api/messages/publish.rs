@@ -1,8 +1,8 @@
 //! Publishes one message: POST /publish takes JSON, and POST /topics/{topic}/messages takes the raw
 //! payload.
 //!
-//! A handler reads the whole body, waits for admission, decodes the message and hands it to the
-//! service. [`sprawl_server_service::messages::publish`] describes the way from there to the shard.
+//! A handler reads the whole body, decodes the message and hands it to the service.
+//! [`sprawl_server_service::messages::publish`] describes the way from there to the shard.
 //!
 //! Its response says in `stored` what became of the message: `yes`, `no` or `unknown`. With
 //! `unknown` it also has the message's id, even a generated one, so that the client can publish
@@ -12,14 +12,16 @@ use std::time::Duration;
 
 use axum::extract::{Request as HttpRequest, State};
 use axum::http::header::CONTENT_TYPE;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use axum::response::Response;
+use bytes::Bytes;
 use serde::Serialize;
 use sprawl_core::ids::{MessageId, Offset, TopicName};
 use sprawl_server_formats::duration;
-use sprawl_server_service::messages::publish::{
-    NewMessage, PublishOutcome, parse_priority, parse_sequence,
+use sprawl_server_service::messages::prepare::{
+    NewMessage, PreparedMessage, parse_priority, parse_sequence,
 };
+use sprawl_server_service::messages::publish::PublishOutcome;
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
@@ -28,8 +30,10 @@ use super::submission::Publish;
 use crate::api::codec::body::BufferedBody;
 use crate::api::codec::query::{PathParam, Query};
 use crate::api::codec::{body, schema};
-use crate::api::json;
 use crate::problem::{Kind, Problem, Stored};
+
+/// Approximate size of one result, for preallocating a response.
+pub(super) const RESULT_BYTES: usize = 192;
 
 /// The result of a successful publish.
 #[derive(Serialize, ToSchema)]
@@ -57,9 +61,10 @@ impl Published {
     pub(super) fn write_json(&self, to: &mut Vec<u8>) -> serde_json::Result<()> {
         to.extend_from_slice(br#"{"status":"published","id":"#);
         serde_json::to_writer(&mut *to, &self.id)?;
-        to.extend_from_slice(br#","topic":"#);
-        serde_json::to_writer(&mut *to, &self.topic)?;
-        to.extend_from_slice(br#","partition":"#);
+        to.extend_from_slice(br#","topic":""#);
+        // No character of a topic name needs an escape.
+        to.extend_from_slice(self.topic.as_str().as_bytes());
+        to.extend_from_slice(br#"","partition":"#);
         serde_json::to_writer(&mut *to, &self.partition)?;
         to.extend_from_slice(br#","offset":"#);
         serde_json::to_writer(&mut *to, &self.offset)?;
@@ -67,6 +72,14 @@ impl Published {
         serde_json::to_writer(&mut *to, &self.duplicate)?;
         to.extend_from_slice(br#","stored":"yes"}"#);
         Ok(())
+    }
+
+    fn response(&self) -> Response {
+        let mut body = Vec::with_capacity(RESULT_BYTES);
+        self.write_json(&mut body).expect("a result serializes to JSON");
+        let mut response = Response::new(body.into());
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        response
     }
 }
 
@@ -89,8 +102,18 @@ pub(crate) async fn publish(
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     query.and_then(|query| query.finish("")).map_err(not_stored)?;
-    let buffered = body::read(&service, request).await.map_err(not_stored)?;
-    Ok(json(StatusCode::OK, &publish_json(&service, &caller, &buffered).await?))
+    publish_body(&service, &caller, body::read(&service, request).await).await
+}
+
+/// Publishes the JSON message in the body of a request, if that could be read.
+pub(crate) async fn publish_body(
+    service: &Service,
+    caller: &Caller,
+    buffered: Result<BufferedBody, Problem>,
+) -> Result<Response, Problem> {
+    let buffered = buffered.map_err(not_stored)?;
+    let message = prepare_json(service, caller, &buffered.bytes)?;
+    Ok(outcome(service.messages().publish(caller, message).await)?.response())
 }
 
 /// Marks a publish error as "not stored", for a request that was rejected before its message id was
@@ -99,44 +122,35 @@ pub(super) fn not_stored(problem: Problem) -> Problem {
     problem.of_publish(None, Stored::No)
 }
 
-/// Parses and publishes a JSON message, from HTTP or a WebSocket.
-pub(crate) async fn publish_json(
-    service: &Service,
-    caller: &Caller,
-    buffered: &BufferedBody,
-) -> Result<Published, Problem> {
-    publish_json_after(service, caller, buffered, async {}).await
-}
-
-/// Like `publish_json`, but enqueues the message only when `turn` completes, in the same poll. This
-/// keeps the publishes of a WebSocket in order.
+/// Publishes a JSON message of a WebSocket. It is enqueued only when `turn` completes, in the same
+/// poll, which keeps the publishes of the socket in order.
 pub(crate) async fn publish_json_after(
     service: &Service,
     caller: &Caller,
     buffered: &BufferedBody,
     turn: impl Future<Output = ()>,
 ) -> Result<Published, Problem> {
-    let body = &buffered.bytes;
-
-    // Admission comes first, because parsing is part of the work that it limits.
-    let mut prepared = match service.messages().admit(caller, body.len()).await {
-        Ok(permit) => {
-            submission::parse(service, caller, body, body).map(|message| (permit, message))
-        }
-        Err(error) => Err(Problem::from(error)),
-    };
+    let mut prepared = prepare_json(service, caller, &buffered.bytes);
 
     // A schema check may wait. Left to `publish`, it would let a later message overtake this one.
-    if let Ok((_, message)) = &mut prepared {
+    if let Ok(message) = &mut prepared {
         service.messages().check_schemas(std::slice::from_mut(message)).await;
     }
 
     // A rejected message also waits, so that it does not finish before its turn.
     turn.await;
-    let reject =
-        |problem: Problem| problem.of_publish(submission::rejected_id(body, service), Stored::No);
-    let (permit, message) = prepared.map_err(reject)?;
-    outcome(service.messages().publish(caller, &permit, message).await)
+    outcome(service.messages().publish(caller, prepared?).await)
+}
+
+fn prepare_json(
+    service: &Service,
+    caller: &Caller,
+    body: &Bytes,
+) -> Result<PreparedMessage, Problem> {
+    let mut preparer = service.messages().preparer(caller);
+    submission::decode_message(body)
+        .and_then(|decoded| submission::prepare(service, &mut preparer, body, decoded))
+        .map_err(|problem| problem.of_publish(submission::rejected_id(body, service), Stored::No))
 }
 
 /// Converts the core's response to a publish into its API result.
@@ -206,23 +220,19 @@ pub(crate) async fn publish_raw(
     let topic = topic.map_err(reject)?;
     query.and_then(|query| query.finish("")).map_err(reject)?;
 
-    // The body is read before admission, so that a slow sender holds no part of the window.
     let buffered = body::read(&service, request).await.map_err(reject)?;
-    let permit = service.messages().admit(&caller, buffered.bytes.len()).await;
-    let permit = permit.map_err(Problem::from).map_err(reject)?;
-
     let message = parse_headers(&headers).map_err(reject)?;
     let deliver_at = header_value(&headers, "sprawl-deliver-at").map_err(reject)?;
     let message = message.scheduled(deliver_at.as_deref(), &service);
     let message = message.map_err(Problem::from).map_err(reject)?;
-    let topic = topic.0;
+    let topic = &topic.0;
     let id = client_id.clone();
     let payload = buffered.bytes.clone();
-    let message = service.messages().prepare(&caller, NewMessage { topic, id, payload, ..message });
+    let message = NewMessage { topic, id, payload, ..message };
+    let message = service.messages().preparer(&caller).prepare(message);
     let message = message.map_err(Problem::from).map_err(reject)?;
 
-    let published = outcome(service.messages().publish(&caller, &permit, message).await)?;
-    Ok(json(StatusCode::OK, &published))
+    Ok(outcome(service.messages().publish(&caller, message).await)?.response())
 }
 
 /// Returns the value of a header that may appear at most once.
@@ -245,7 +255,7 @@ pub(super) fn header_value(headers: &HeaderMap, name: &str) -> Result<Option<Str
 
 /// Reads the message attributes from the `Sprawl-*` headers. `Sprawl-Header-*` become message
 /// headers, and any other unknown `Sprawl-*` header is an error.
-fn parse_headers(headers: &HeaderMap) -> Result<NewMessage, Problem> {
+fn parse_headers(headers: &HeaderMap) -> Result<NewMessage<'static>, Problem> {
     let mut message = NewMessage::default();
     for name in headers.keys() {
         let Some(field) = name.as_str().strip_prefix("sprawl-") else { continue };

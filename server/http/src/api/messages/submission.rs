@@ -1,5 +1,7 @@
 //! Parses and validates a published message, and converts it into a request for the core.
 
+use std::borrow::Cow;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE, URL_SAFE_NO_PAD};
 use bytes::Bytes;
@@ -7,8 +9,8 @@ use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 use sprawl_core::ids::MESSAGE_ID_BYTES_MAX;
 use sprawl_server_formats::duration::Span;
-use sprawl_server_service::messages::publish::{NewMessage, PreparedMessage};
-use sprawl_server_service::{Caller, Service};
+use sprawl_server_service::Service;
+use sprawl_server_service::messages::prepare::{NewMessage, PreparedMessage, Preparer};
 use utoipa::ToSchema;
 
 use crate::api::codec::{decode, integer, schema};
@@ -20,8 +22,9 @@ use crate::problem::{Kind, Problem};
 #[serde(deny_unknown_fields)]
 pub(crate) struct Publish<'a> {
     /// Topic name. A missing topic is created, unless auto-creation is disabled.
+    #[serde(borrow)]
     #[schema(value_type = schema::Name, inline)]
-    topic: String,
+    topic: Cow<'a, str>,
     /// Payload. A string is stored as its content, and any other JSON value as its JSON text. Use
     /// `payload_base64` for binary data. A message with a `key` may omit both: it is then empty,
     /// which is a tombstone on a compacted topic.
@@ -50,7 +53,8 @@ pub(crate) struct Publish<'a> {
     /// Delay before the message is delivered to subscriptions.
     #[schema(value_type = Option<schema::Span>, inline)]
     delay: Option<Span>,
-    /// RFC 3339 time from which the message is delivered to subscriptions, instead of `delay`.
+    /// RFC 3339 time from which the message is delivered to subscriptions, instead of `delay`. A
+    /// date alone means midnight UTC.
     deliver_at: Option<String>,
     /// Delivery priority for subscriptions, from 0 to 9. Defaults to 4.
     #[serde(default, deserialize_with = "integer::optional")]
@@ -76,26 +80,16 @@ fn given<'de: 'a, 'a, D: Deserializer<'de>>(from: D) -> Result<Option<&'a RawVal
     <&RawValue>::deserialize(from).map(Some)
 }
 
-/// Parses the message in `json`, which must be a slice of `body`. A payload that needs no
-/// unescaping shares the buffer of `body`.
-pub(crate) fn parse(
-    service: &Service,
-    caller: &Caller,
-    body: &Bytes,
-    json: &[u8],
-) -> Result<PreparedMessage, Problem> {
-    prepare(service, caller, body, decode_message(json)?)
-}
-
 /// Decodes a message without validating its values.
 pub(super) fn decode_message(json: &[u8]) -> Result<Publish<'_>, Problem> {
     decode::parse_with_raw_fields(json, &["payload", "payload_base64"])
 }
 
-/// Validates a message that was decoded from `body`.
+/// Validates a message that was decoded from `body`. A payload that needs no unescaping shares the
+/// buffer of `body`.
 pub(super) fn prepare(
     service: &Service,
-    caller: &Caller,
+    preparer: &mut Preparer<'_>,
     body: &Bytes,
     publish: Publish<'_>,
 ) -> Result<PreparedMessage, Problem> {
@@ -114,7 +108,7 @@ pub(super) fn prepare(
         }
     };
     let message = NewMessage {
-        topic: publish.topic,
+        topic: &publish.topic,
         payload,
         id: publish.id.map(|id| id.0),
         key: publish.key.map(|key| key.0),
@@ -128,7 +122,7 @@ pub(super) fn prepare(
         expected_offset: publish.expected_offset,
     };
     let message = message.scheduled(publish.deliver_at.as_deref(), service)?;
-    Ok(service.messages().prepare(caller, message)?)
+    Ok(preparer.prepare(message)?)
 }
 
 /// Returns the bytes of a JSON payload: the content of a string, or the JSON text of any other

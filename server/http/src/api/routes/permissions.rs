@@ -5,7 +5,6 @@
 
 use axum::Router;
 use axum::extract::{FromRequestParts as _, MatchedPath, RawPathParams, Request, State};
-use axum::http::request::Parts;
 use axum::middleware::{self, Next};
 use axum::response::Response;
 use sprawl_core::cluster::access::{Action, ClusterAccess, PrincipalKind};
@@ -93,23 +92,30 @@ async fn check_route(
 }
 
 /// Returns the request if its caller has the permission that `route` declares.
-pub(in crate::api) async fn permitted(
+async fn permitted(service: &Service, route: &str, request: Request) -> Result<Request, Problem> {
+    let (mut parts, body) = request.into_parts();
+    let params = RawPathParams::from_request_parts(&mut parts, &()).await.ok();
+    let request = Request::from_parts(parts, body);
+    check_permission(service, route, &request, params.as_ref())?;
+    Ok(request)
+}
+
+/// Checks that the caller has the permission that `route` declares.
+pub(in crate::api) fn check_permission(
     service: &Service,
     route: &str,
-    request: Request,
-) -> Result<Request, Problem> {
-    let (mut parts, body) = request.into_parts();
-    let Some(permission) = permission_of(parts.method.as_str(), route) else {
-        let detail = format!("{} {route} declares no permission", parts.method);
+    request: &Request,
+    params: Option<&RawPathParams>,
+) -> Result<(), Problem> {
+    let Some(permission) = permission_of(request.method().as_str(), route) else {
+        let detail = format!("{} {route} declares no permission", request.method());
         return Err(Problem::new(Kind::PermissionDenied, detail));
     };
-    let params = RawPathParams::from_request_parts(&mut parts, &()).await.ok();
-    let checked = permission.check(service, &caller(&parts.extensions), &parts, params.as_ref());
+    let checked = permission.check(service, &caller(request.extensions()), request, params);
     checked.map_err(|problem| match permission {
         Permission::Topic(Action::Publish) => problem.of_publish(None, Stored::No),
         _ => problem,
-    })?;
-    Ok(Request::from_parts(parts, body))
+    })
 }
 
 impl Permission {
@@ -134,7 +140,7 @@ impl Permission {
         self,
         service: &Service,
         caller: &Caller,
-        request: &Parts,
+        request: &Request,
         params: Option<&RawPathParams>,
     ) -> Result<(), Problem> {
         const CREDENTIAL: Need<'static> = Need::Cluster(ClusterAccess::None);
@@ -148,7 +154,7 @@ impl Permission {
         let id = group.as_ref().map(SubscriptionId::as_str);
         let need = match self {
             Self::Public => return Ok(()),
-            Self::Index if console::prefers_html(&request.headers) => return Ok(()),
+            Self::Index if console::prefers_html(request.headers()) => return Ok(()),
             Self::AdminOrOwnUser if param(&["name"]).is_some_and(|name| is_user(caller, name)) => {
                 CREDENTIAL
             }

@@ -326,8 +326,8 @@ impl WsSession {
     }
 
     /// Returns a future that completes once all earlier publishes on this socket have been enqueued
-    /// or rejected. One task polls all publishes, so they are enqueued in frame order even if they
-    /// are admitted out of order.
+    /// or rejected. One task polls all publishes, so they are enqueued in frame order even if their
+    /// schema checks end out of order.
     fn next_turn(&mut self) -> impl Future<Output = ()> + Send + use<> {
         let (done, next) = oneshot::channel();
         let previous = self.last_publish.replace(next);

@@ -103,7 +103,8 @@ impl SessionContext {
     pub(super) async fn confirm_session(&self, is_late: bool) -> Result<(), SessionFailure> {
         let pauses = self.mqtt.state.pauses.count();
         if self.pauses.swap(pauses, Ordering::Relaxed) < pauses || is_late {
-            self.update(Vec::new(), ReceiveWindow::EMPTY).await?;
+            // Boxed, so that the future of an ordinary publish stays small.
+            Box::pin(self.update(Vec::new(), ReceiveWindow::EMPTY)).await?;
         }
         Ok(())
     }
@@ -114,6 +115,11 @@ impl SessionContext {
         if !self.has_used_outbox.load(Ordering::Relaxed) {
             return Ok(());
         }
+        // Boxed, so that the future of an ordinary publish stays small.
+        Box::pin(self.await_barrier()).await
+    }
+
+    async fn await_barrier(&self) -> Result<(), SessionFailure> {
         let barrier = SessionRequest::Barrier { client: self.client.clone(), epoch: self.epoch };
         let mut retries = Retries::starting_with(BARRIER_PAUSE);
         loop {

@@ -189,7 +189,9 @@ impl MqttSession {
     fn poll_mailbox(&mut self, task: &mut Context<'_>) -> Result<(), SessionFailure> {
         let mut hub = self.context.mqtt.state.hub.lock();
         let mailbox = hub.mailbox(self.context.number);
-        mailbox.waker = Some(task.waker().clone());
+        if !mailbox.waker.as_ref().is_some_and(|known| known.will_wake(task.waker())) {
+            mailbox.waker = Some(task.waker().clone());
+        }
         self.is_notified |= std::mem::take(&mut mailbox.is_notified);
         let is_full = mailbox.missed.as_ref().is_some_and(|missed| missed.is_reliable);
         drop(hub);

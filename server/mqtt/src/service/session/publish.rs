@@ -16,10 +16,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use sprawl_core::cluster::access::Action;
+use sprawl_core::error::Refused;
 use sprawl_core::ids::{MessageId, TopicName};
 use sprawl_core::tasks::mqtt::{MqttMessage, Operation};
 use sprawl_core::zoo::is_planted;
-use sprawl_server_service::messages::publish::{NewMessage, PreparedMessage, PublishOutcome};
+use sprawl_server_service::messages::prepare::{NewMessage, PreparedMessage};
 use sprawl_server_service::quotas::Write;
 use sprawl_server_service::{Caller, ServiceError};
 use tokio::time::Instant;
@@ -81,7 +82,7 @@ impl Mqtt {
         let ttl = message.expiry_secs.map(|secs| Duration::from_secs(secs.into()));
         let message = NewMessage {
             ttl,
-            topic: self.settings().topic_of(&message.topic).to_string(),
+            topic: self.settings().topic_of(&message.topic).as_str(),
             payload: stored.payload.unwrap_or_default(),
             id: id.map(MessageId::to_string),
             key: Some(message.topic.to_string()),
@@ -89,7 +90,7 @@ impl Mqtt {
             headers: headers.collect(),
             ..NewMessage::default()
         };
-        let prepared = self.service.messages().prepare(&caller, message)?;
+        let prepared = self.service.messages().preparer(&caller).prepare(message)?;
         Ok(if deletes_retained { prepared.into_tombstone() } else { prepared })
     }
 }
@@ -125,7 +126,8 @@ impl SessionContext {
         let mut ids: Vec<Option<MessageId>> = vec![None; messages.len()];
         // An outcome is open while it is a transient error. All start that way, so the first round
         // sends every message, and later rounds only those that may still succeed.
-        let mut outcomes: Vec<Outcome> = vec![Err(ServiceError::timed_out()); messages.len()];
+        let unsent = ServiceError::Refused(Refused::NotReady);
+        let mut outcomes: Vec<Outcome> = vec![Err(unsent); messages.len()];
         let is_open = |outcome: &Outcome| outcome.as_ref().is_err_and(is_transient);
         let mut retries = Retries::new();
         let began = Instant::now();
@@ -134,19 +136,17 @@ impl SessionContext {
             self.confirm_session(began.elapsed() > SILENCE_MAX).await?;
             let mut places = Vec::new();
             let mut batch = Vec::new();
-            let mut bytes = 0;
             for (at, outcome) in outcomes.iter_mut().enumerate().filter(|(_, one)| is_open(one)) {
                 let id = ids[at].as_ref();
                 match self.mqtt.prepare_mqtt_message(&self.caller, &self.client, messages[at], id) {
                     Ok(prepared) => {
-                        bytes += messages[at].payload.len();
                         places.push(at);
                         batch.push(prepared);
                     }
                     Err(error) => *outcome = Err(error),
                 }
             }
-            match self.submit(batch, bytes).await {
+            match self.mqtt.service.messages().publish_batch(&self.caller, batch).await {
                 Ok(published) => {
                     for (at, one) in places.into_iter().zip(published) {
                         ids[at] = Some(one.id);
@@ -186,7 +186,7 @@ impl SessionContext {
         retries: &mut Retries,
     ) -> Result<Operation, SessionFailure> {
         self.mqtt.await_subscriptions(&[&message]).await;
-        // The session task stores the message, so it never meets the admission of publishes.
+        // The session task stores the message, so it never meets the check of publishes.
         while !is_planted("mqtt-outbox-ignores-memory")
             && let Err(error) = self.mqtt.service.memory().check_for_publish()
         {
@@ -195,18 +195,5 @@ impl SessionContext {
         let topic = self.mqtt.admit_to_outbox(&self.caller, &self.client, &message).await?;
         self.has_used_outbox.store(true, Ordering::Relaxed);
         Ok(Operation::Publish { packet_id, topic, message: Box::new(message) })
-    }
-
-    /// An error means that no message of the batch has been submitted.
-    async fn submit(
-        &self,
-        batch: Vec<PreparedMessage>,
-        bytes: usize,
-    ) -> Result<Vec<PublishOutcome>, ServiceError> {
-        if batch.is_empty() {
-            return Ok(Vec::new());
-        }
-        let permit = self.mqtt.service.messages().admit(&self.caller, bytes).await?;
-        self.mqtt.service.messages().publish_batch(&self.caller, &permit, batch).await
     }
 }
