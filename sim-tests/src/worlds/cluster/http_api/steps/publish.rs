@@ -291,7 +291,8 @@ impl Client {
         };
         let is_stray = |one: &Entry| one.message.is_appended && one.message.key == message.key;
         if topic.resizes > 0 || topic.entries().any(is_stray) {
-            message.payload.iter_mut().for_each(|payload| payload.push(b'.'));
+            let empty = message.payload.iter_mut().filter(|payload| payload.is_empty());
+            empty.for_each(|payload| payload.push(b'.'));
         }
     }
 
