@@ -402,12 +402,13 @@ impl BrokerCluster {
     pub(crate) fn counters(&self, disk: u128) -> Counters {
         let mut all = Counters::default();
         for shard in &self.broker(DiskId(disk)).node.shards {
-            let Counters { calls, call_retries, asked, breakers_opened, .. } =
+            let Counters { calls, call_retries, asked, breakers_opened, queued, .. } =
                 shard.status().counters;
             all.calls += calls;
             all.call_retries += call_retries;
             all.asked += asked;
             all.breakers_opened += breakers_opened;
+            all.queued += queued;
         }
         all
     }
